@@ -21,7 +21,7 @@ func defaultEngine(gpus slot, m *model) *engine {
 }
 
 // newEngine is defaultEngine with caches that suit the model's load and its neighbours.
-func (s *Scheduler) newEngine(gpus slot, m *model, replaces *engine) *engine {
+func (s *planner) newEngine(gpus slot, m *model, replaces *engine) *engine {
 	e := defaultEngine(gpus, m)
 	e.replaces = replaces
 	if !m.Memory.HasResizableKVCache() || e.awakeMiB == 0 { // Its cache size is fixed, or its footprint is unknown.
@@ -150,7 +150,7 @@ func (e *engine) shareOf(d *device, reservedMiB int64) (mib int64, fits bool) {
 // reserveForOthers returns the memory per GPU that a new engine should leave for models without an engine.
 // It also returns the engine's share of the host memory that would be left with all models
 // asleep, less a sixth as margin.
-func (s *Scheduler) reserveForOthers(e *engine) (gpuMiB, spareHostMiB int64) {
+func (s *planner) reserveForOthers(e *engine) (gpuMiB, spareHostMiB int64) {
 	w := e.worker
 	var gpus, hostMiB, coldModels int64
 	for _, x := range s.workers {

@@ -53,7 +53,7 @@ type class struct {
 	abortedStarts       int // times in a row that a worker was drained before its first request
 }
 
-func (s *Scheduler) class(name string) *class {
+func (s *planner) class(name string) *class {
 	i, ok := slices.BinarySearchFunc(s.classes, name, func(c *class, name string) int { return cmp.Compare(c.Name, name) })
 	if !ok {
 		s.classes = slices.Insert(s.classes, i, &class{Class: Class{Name: name}, pool: &pool{}, desired: SetDesiredWorkers{Class: name}})
@@ -96,7 +96,7 @@ func (c *class) forgoReplacement() {
 }
 
 // isActive reports whether a model of the class has requests, or must run.
-func (s *Scheduler) isActive(c *class) bool {
+func (s *planner) isActive(c *class) bool {
 	return slices.ContainsFunc(s.active, func(m *model) bool { return m.class == c })
 }
 

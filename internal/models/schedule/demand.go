@@ -26,7 +26,7 @@ type Demand struct {
 }
 
 // Demands lists the demand of each of a pool's models, by name.
-func (s *Scheduler) Demands(pool string) (all []Demand) {
+func (s *planner) Demands(pool string) (all []Demand) {
 	for _, m := range s.sortedModels {
 		if m.Class.Pool != pool {
 			continue

@@ -18,7 +18,7 @@ type description struct {
 }
 
 // describe turns what has been measured of some of a pool's models into the planner's input.
-func (s *Scheduler) describe(p *pool, selected func(*model) bool) (d description) {
+func (s *planner) describe(p *pool, selected func(*model) bool) (d description) {
 	d.Correction, d.SharingMisses = p.corrections(s.now)
 	d.Rented = !s.cfg.KeepWarm
 	d.classes = slices.DeleteFunc(slices.Clone(s.classes), func(c *class) bool { return c.pool != p })
@@ -86,7 +86,7 @@ func (m *model) requestCost() load.Cost {
 	return m.speed.Cost(guess)
 }
 
-func (s *Scheduler) describeModel(m *model, class int) layout.Model {
+func (s *planner) describeModel(m *model, class int) layout.Model {
 	c := m.requestCost()
 	x := layout.Model{
 		Class: class, MinReplicas: m.MinReplicas, MaxReplicas: m.MaxReplicas, Parallel: m.Parallel,

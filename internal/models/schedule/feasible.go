@@ -13,7 +13,7 @@ import (
 
 // lacksLayout reports whether an outdated engine must keep serving although the pool is full. That is so if its successor
 // needs another kind of worker, and the GPUs that are held have no layout with one that serves about as well as now.
-func (s *Scheduler) lacksLayout(old *engine) bool {
+func (s *planner) lacksLayout(old *engine) bool {
 	m := old.model.current
 	if old.model == m && m.Memory.SplitsLayers { // Nobody changed it: its GPUs have turned out too small.
 		return false

@@ -8,7 +8,7 @@ import (
 
 // Memory returns a model's estimate with the corrections learned so far, and whether its last failure
 // was one for which the scheduler had no remedy.
-func (s *Scheduler) Memory(name string) (memory cost.Model, noRemedyLeft bool) {
+func (s *planner) Memory(name string) (memory cost.Model, noRemedyLeft bool) {
 	m := s.models[name]
 	if m == nil {
 		return cost.Model{}, false

@@ -93,7 +93,7 @@ func (s *Scheduler) releaseEmptiedWorkers() {
 }
 
 // hasQueue reports whether any queued request could be served by the workers of a class.
-func (s *Scheduler) hasQueue(c *class) bool {
+func (s *planner) hasQueue(c *class) bool {
 	return slices.ContainsFunc(s.active, func(m *model) bool {
 		return len(m.queue) > 0 && (m.class == c || slices.Contains(m.FallbackClasses, c.Name))
 	})

@@ -106,7 +106,7 @@ func (w *worker) advanceBusySeconds(now work.Time) {
 }
 
 // estimateRates updates each model's rate, and what follows from it.
-func (s *Scheduler) estimateRates() {
+func (s *planner) estimateRates() {
 	for _, c := range s.classes {
 		all := make([]load.Replicated, len(c.models))
 		for i, m := range c.models {
@@ -117,7 +117,7 @@ func (s *Scheduler) estimateRates() {
 }
 
 // estimateLoads updates the load estimates that place engines and size their caches.
-func (s *Scheduler) estimateLoads() {
+func (s *planner) estimateLoads() {
 	s.estimateRates()
 	for _, c := range s.classes {
 		c.assignHomes()

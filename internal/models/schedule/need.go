@@ -21,7 +21,7 @@ type Need struct {
 }
 
 // Needs returns the need of each pool that has workers or models in use.
-func (s *Scheduler) Needs(now work.Time) (all []Need) {
+func (s *planner) Needs(now work.Time) (all []Need) {
 	s.now = max(s.now, now)
 	for _, p := range s.pools {
 		if p.stale || p.needAt == 0 || s.now >= p.needAt.Add(planInterval) {
@@ -34,7 +34,7 @@ func (s *Scheduler) Needs(now work.Time) (all []Need) {
 	return all
 }
 
-func (s *Scheduler) estimateNeed(p *pool) Need {
+func (s *planner) estimateNeed(p *pool) Need {
 	d := s.describe(p, func(m *model) bool { return s.isPlanned(m) && !m.Class.Request.NeedsNoGPU() })
 	needed, held := layout.Needed(d.Input), layout.Predict(d.Input, d.present)
 	ended := p.ended.Recent(s.now)
@@ -69,7 +69,7 @@ func (c *class) workerGPUs() float64 {
 }
 
 // NeededFor returns the GPUs that some of a pool's models need, if none has more than maxRate requests a second.
-func (s *Scheduler) NeededFor(pool string, sortedNames []string, maxRate float64) float64 {
+func (s *planner) NeededFor(pool string, sortedNames []string, maxRate float64) float64 {
 	d := s.describe(s.pool(pool), func(m *model) bool { _, ok := slices.BinarySearch(sortedNames, m.Name); return ok })
 	for i := range d.Models {
 		d.Models[i].Rate = min(d.Models[i].Rate, maxRate)
@@ -86,7 +86,7 @@ type StoredDemand struct {
 }
 
 // StoredDemands returns the demand of each model that has had requests.
-func (s *Scheduler) StoredDemands() map[string]StoredDemand {
+func (s *planner) StoredDemands() map[string]StoredDemand {
 	all := map[string]StoredDemand{}
 	for _, m := range s.sortedModels {
 		if m.usedMinutes > 0 {
@@ -97,7 +97,7 @@ func (s *Scheduler) StoredDemands() map[string]StoredDemand {
 }
 
 // RestoreDemands gives the scheduler the StoredDemands of the server's last run. Call it before the first Step.
-func (s *Scheduler) RestoreDemands(all map[string]StoredDemand) { s.pastDemand = all }
+func (s *planner) RestoreDemands(all map[string]StoredDemand) { s.pastDemand = all }
 
 // restoreDemand takes stored figures as first guesses, unless they cannot be right.
 func (m *model) restoreDemand(d StoredDemand) {

@@ -174,6 +174,6 @@ func (e *engine) sharesHostWithMinimumReplica() bool {
 }
 
 // awaitedByOwnClass reports whether a narrower model should leave an empty worker to the models that it was requested for.
-func (s *Scheduler) awaitedByOwnClass(w *worker, m *model) bool {
+func (s *planner) awaitedByOwnClass(w *worker, m *model) bool {
 	return len(w.engines) == 0 && w.class != m.class && s.startBacklog(w.class) > 0
 }

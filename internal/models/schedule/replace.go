@@ -16,7 +16,7 @@ import (
 
 // replacementGain scores the benefit of replacing an engine; 0 means that it is not worthwhile. The interference scores
 // say how much each of the two engines and its neighbours would hinder each other (engine.interference).
-func (s *Scheduler) replacementGain(old, replacement *engine, oldInterference, newInterference float64) float64 {
+func (s *planner) replacementGain(old, replacement *engine, oldInterference, newInterference float64) float64 {
 	m := replacement.model
 	if m.runsOn(replacement.slot, old) || // Another replica is on those GPUs.
 		s.now < m.replaceBackoff.until ||
@@ -66,7 +66,7 @@ func (e *engine) replacementReason(next *engine) Reason {
 
 // needsResize reports whether it is worth starting a replacement on gpus to change the size of an engine's KV cache.
 // The cache may be too small for the engine's load, or so large that it keeps the neighbours asleep.
-func (s *Scheduler) needsResize(e *engine, gpus slot) bool {
+func (s *planner) needsResize(e *engine, gpus slot) bool {
 	_, needed := e.footprints()
 	if !e.model.Memory.HasResizableKVCache() || e.awakeMiB == 0 { // 0 means that its footprint is unknown.
 		return false
@@ -92,7 +92,7 @@ func (s *Scheduler) needsResize(e *engine, gpus slot) bool {
 
 // excessMiB returns the memory per GPU that a smaller replacement would free for the engine's neighbours. It is 0 if
 // they do not need the memory, or would gain too little.
-func (s *Scheduler) excessMiB(e *engine) int64 {
+func (s *planner) excessMiB(e *engine) int64 {
 	// roomBesideAll is the GPU memory left for e if all neighbours in use are awake with the caches that they need.
 	roomBesideAll := e.availableMiB(func(x *engine) int64 {
 		if _, needed := x.footprints(); x.staysOnGPUs() && x.model.inUse(s.now) {

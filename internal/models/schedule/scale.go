@@ -61,13 +61,13 @@ func (s *Scheduler) scale(c *class) {
 
 // isSwamped reports whether the models that wait need another slot at once. Among several rented workers, late requests to
 // warm models come by chance, and are left to the plan.
-func (s *Scheduler) isSwamped(c *class) bool {
+func (s *planner) isSwamped(c *class) bool {
 	return (s.cfg.KeepWarm || c.slots == 1) && c.slotShortfall >= swampedShare*float64(c.slots) ||
 		s.startBacklog(c) > maxStartBacklog*time.Duration(c.slots)
 }
 
 // startBacklog is the time of one slot that the starts would take for which requests wait, and which have not begun.
-func (s *Scheduler) startBacklog(c *class) (sum time.Duration) {
+func (s *planner) startBacklog(c *class) (sum time.Duration) {
 	for _, m := range s.active {
 		if m.class == c && len(m.engines) == 0 && m.failures == 0 && c.sample != nil {
 			sum += time.Duration(s.gpuShare(m) * float64(m.timesOn(c.sample).Start))
@@ -77,7 +77,7 @@ func (s *Scheduler) startBacklog(c *class) (sum time.Duration) {
 }
 
 // markSurplus chooses the workers that a class has too many. Their engines then move to the others in the background.
-func (s *Scheduler) markSurplus(c *class, excess int) {
+func (s *planner) markSurplus(c *class, excess int) {
 	var marked, others []*worker
 	for _, w := range c.workers {
 		switch {

@@ -32,18 +32,11 @@ type Config struct {
 // Scheduler holds all models, workers and requests.
 type Scheduler struct {
 	*clock
-	workerSet
+	planner
 	victimSelector
-	cfg Config
 	out []Command
 
-	classes      []*class // sorted by name
-	pools        []*pool
-	models       map[string]*model
-	sortedModels []*model
-	active       []*model // those that have requests or are pinned (always awake)
-	pastDemand   map[string]StoredDemand
-	requests     map[RequestID]*request
+	requests map[RequestID]*request
 
 	displacement        *displacement  // the class for which other classes' workers are being drained
 	lastBackgroundRound work.Time      // when background starts (those that no request waits for) were last considered
@@ -58,12 +51,27 @@ type Scheduler struct {
 	backgroundRounds int
 }
 
+// planner is the part of the scheduler that estimates demand and keeps the plan. It cannot give commands.
+type planner struct {
+	*clock
+	workerSet
+	cfg Config
+
+	classes      []*class // sorted by name
+	pools        []*pool
+	models       map[string]*model
+	sortedModels []*model
+	active       []*model // those that have requests or are pinned (always awake)
+	pastDemand   map[string]StoredDemand
+}
+
 // New returns an empty scheduler.
 func New(cfg Config) *Scheduler {
 	cfg.QueueTimeout = cmp.Or(cfg.QueueTimeout, 5*time.Minute)
 	cfg.WorkerIdleTimeout = cmp.Or(cfg.WorkerIdleTimeout, 5*time.Minute)
 	c := &clock{}
-	return &Scheduler{clock: c, victimSelector: victimSelector{c}, cfg: cfg, models: map[string]*model{}, requests: map[RequestID]*request{}}
+	return &Scheduler{clock: c, victimSelector: victimSelector{c},
+		planner: planner{clock: c, cfg: cfg, models: map[string]*model{}}, requests: map[RequestID]*request{}}
 }
 
 // Step applies an event and returns the commands that follow. They are valid until the next Step.

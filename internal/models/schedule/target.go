@@ -28,7 +28,7 @@ type pool struct {
 	needAt     work.Time
 }
 
-func (s *Scheduler) pool(name string) *pool {
+func (s *planner) pool(name string) *pool {
 	i := slices.IndexFunc(s.pools, func(p *pool) bool { return p.name == name })
 	if i < 0 {
 		i, s.pools = len(s.pools), append(s.pools, &pool{name: name})
@@ -74,7 +74,7 @@ func (s *Scheduler) updateTargets() {
 	}
 }
 
-func (s *Scheduler) updateTarget(p *pool) {
+func (s *planner) updateTarget(p *pool) {
 	if p.stale {
 		p.needAt = 0
 		s.estimateRates()
@@ -118,7 +118,7 @@ func (s *Scheduler) updateTarget(p *pool) {
 }
 
 // setTarget gives a class its part of the plan.
-func (s *Scheduler) setTarget(c *class, hold, spare int) {
+func (s *planner) setTarget(c *class, hold, spare int) {
 	hasNewWorker := slices.ContainsFunc(c.workers, func(w *worker) bool { return w.joinedAt >= c.evictedAt })
 	if s.cfg.KeepWarm && c.evictedAt != 0 && s.now < c.evictedAt.Add(spareSlotTime) && !hasNewWorker && c.size() < len(c.models) {
 		spare = max(spare, c.size()+1) // What happened counts for more than the prediction.
@@ -135,10 +135,10 @@ func (s *Scheduler) setTarget(c *class, hold, spare int) {
 	}
 }
 
-func (s *Scheduler) isPlanned(m *model) bool { return m.inUse(s.now) && !m.broken(s.now) }
+func (s *planner) isPlanned(m *model) bool { return m.inUse(s.now) && !m.broken(s.now) }
 
 // describeUnused lists the models that are not in use, but are kept warm while others of their class are.
-func (s *Scheduler) describeUnused(d description) (all []layout.Model) {
+func (s *planner) describeUnused(d description) (all []layout.Model) {
 	for i, c := range d.classes {
 		if !s.cfg.KeepWarm || !slices.ContainsFunc(c.models, s.isPlanned) {
 			continue
