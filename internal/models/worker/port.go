@@ -1,12 +1,15 @@
 package worker
 
 import (
+	"cmp"
+	"context"
 	"fmt"
 	"io"
 	"math/rand/v2"
 	"net"
 	"runtime"
 	"strconv"
+	"syscall"
 )
 
 // Engine ports lie below Linux's ephemeral range, and above the ports assigned to gang-scheduled tasks. vLLM binds its
@@ -38,7 +41,12 @@ func reserve(port int) (io.Closer, error) {
 			return nil, err
 		}
 	}
-	probe, err := net.ListenTCP("tcp", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1), Port: port})
+	// Go would reuse a port that is in TIME_WAIT, but an engine without SO_REUSEADDR cannot.
+	strict := net.ListenConfig{Control: func(_, _ string, c syscall.RawConn) (err error) {
+		controlErr := c.Control(func(fd uintptr) { err = syscall.SetsockoptInt(int(fd), syscall.SOL_SOCKET, syscall.SO_REUSEADDR, 0) })
+		return cmp.Or(controlErr, err)
+	}}
+	probe, err := strict.Listen(context.Background(), "tcp", "127.0.0.1:"+strconv.Itoa(port))
 	if err != nil {
 		lock.Close() //nolint:errcheck // the other error says more
 		return nil, err

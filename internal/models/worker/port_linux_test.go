@@ -31,3 +31,25 @@ func TestPortIsReservedUntilReleased(t *testing.T) {
 		t.Errorf("port %d was reserved while a program listens on it", port)
 	}
 }
+
+func TestPortWithAClosingConnectionIsNotReserved(t *testing.T) {
+	listener, err := net.ListenTCP("tcp", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	address := listener.Addr().(*net.TCPAddr)
+	client, err := net.DialTCP("tcp", nil, address)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer client.Close()
+	accepted, err := listener.Accept()
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, _ = accepted.Close(), listener.Close()
+	if reservation, err := reserve(address.Port); err == nil {
+		_ = reservation.Close()
+		t.Errorf("port %d was reserved", address.Port)
+	}
+}
