@@ -192,7 +192,7 @@ func (e *Engine) checkHealth() error {
 		}
 		if g.Health == gpu.HealthDraining {
 			for _, l := range e.leasesOnGPU(g.Number) {
-				if !l.vacating() {
+				if !l.vacating() && !e.hardware.movesItsModels(l, g.Number) {
 					return fmt.Errorf("%s stays on GPU %d, which is being drained", l, g.Number)
 				}
 			}

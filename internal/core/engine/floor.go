@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/engine/booking"
+	"github.com/gpupool/gpupool/internal/core/gpu"
 	"github.com/gpupool/gpupool/internal/core/placement"
 	"github.com/gpupool/gpupool/internal/core/work"
 )
@@ -109,6 +110,9 @@ func (pl *placer) chooseFloor(p *pool, size int) (gpus []int) {
 	for _, l := range pl.modelWorkers(p) {
 		if len(gpus) < size || slices.Contains(p.Floor.PinnedWorkers, l.Task) {
 			gpus = append(gpus, slices.DeleteFunc(gpusOf(l.heldParts()), func(g int) bool { return slices.Contains(gpus, g) })...)
+			if anyGPU(l.heldParts(), func(g int) bool { return pl.gpuAt(g).Health == gpu.HealthDraining }) {
+				size += len(gpusOf(l.heldParts())) // Its successor needs as many before it has left.
+			}
 		}
 	}
 	if len(gpus) >= size {

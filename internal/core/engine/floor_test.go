@@ -324,3 +324,13 @@ func TestOversizedJobIsToldWhatItWaitsFor(t *testing.T) {
 		l.says(x.Overtaking, []string{"backfill", "while the models keep"}[guarantee])
 	}
 }
+
+func TestSuccessorOfADrainedWorkerGetsTheNextGPU(t *testing.T) {
+	l := newFloorLab(t, 3, work.Floor{GPUs: 1, Needed: 1})
+	old, job, other, next := l.worker(), l.job(1, work.Spec{}), l.job(1, work.Spec{}), l.job(1, work.Spec{Tenant: "b"})
+	l.step(SetGPUVerdict{gpusOf(old.lease.heldParts())[0], gpu.VerdictDrain, "a fan", "ann"})
+	successor := l.worker()
+	l.step(Cancel{Task: job.ID})
+	l.expect(work.StateRunning, old, successor, other)
+	l.expect(work.Queued, next)
+}

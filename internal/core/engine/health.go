@@ -137,14 +137,20 @@ func (hw *hardware) reconcileGPU(n int) {
 	}
 }
 
+// movesItsModels reports whether a lease may stay on the draining GPU n. If the GPU is healthy, the model endpoint
+// moves a worker's models first, and then ends the worker.
+func (hw *hardware) movesItsModels(l *Lease, n int) bool {
+	return l.task.IsModelWorker() && l.task.State == work.StateRunning && hw.inventory.Health(n).DriverVerdict == nil
+}
+
 // drainLease evicts a lease from a draining GPU. If Config.AllocRetries GPUs in a row have failed while running the
 // task, the task may be the cause, so it fails instead of being requeued.
 func (hw *hardware) drainLease(l *Lease, n int) {
 	if l.Closing || l.phase() == PhaseSuspending || l.phase() == PhaseVacating {
 		return // The lease is already giving up its GPUs, because it is ending or its task is being suspended.
 	}
-	if l.task.IsModelWorker() && l.task.State == work.StateRunning && hw.inventory.Health(n).DriverVerdict == nil {
-		return // The GPU is healthy, so the model endpoint moves the models first, and then ends the worker.
+	if hw.movesItsModels(l, n) {
+		return
 	}
 	reason := work.Drained.Reasonf("GPU %d is being drained (%s)", n, hw.inventory.OutOfServiceReason(n))
 	// A drain counts as a GPU failure if the verdict in force is the driver's.

@@ -83,7 +83,7 @@ func TestRunningWorker(t *testing.T) {
 		go s.pool.watch(t.Context(), func() {})
 		time.Sleep(time.Minute)
 		reading := s.sampleGPUs()
-	held := reading.Held
+		held := reading.Held
 		unittest.Equal(t, "GPUs held", held, 1)
 
 		logs := func(lines int, follow bool) string {
