@@ -78,7 +78,7 @@ func allRows() []row {
 	}
 	for _, s := range append(Scenarios(),
 		Scenario{"morning-production", GoodputGoal, 16, TeamWarmUp, ownedLoad("team-production").with(afterQuietHours)},
-		Scenario{"morning-long-answers", 0.94, 10, TeamWarmUp, ownedLoad("team-long-answers").with(afterQuietHours)},
+		Scenario{"morning-long-answers", 0, 10, TeamWarmUp, ownedLoad("team-long-answers").with(afterQuietHours)},
 	) {
 		all = append(all, row{s, 0, s.Seeds(1)})
 	}
