@@ -97,6 +97,19 @@ func (e *Endpoint) replaceOldWorker() {
 	}
 }
 
+// WorkerIgnoringTexts returns the task of a worker that may get a model's engines but predates protocol.Engine.Texts, or 0.
+func (e *Endpoint) WorkerIgnoringTexts(model string) (task uint64) {
+	e.runInLoopAndWait(func() {
+		m := e.models[model]
+		for _, l := range e.workers { // map order is irrelevant: a maximum
+			if l.registered && l.report.ProtocolVersion < 4 && l.canRun(m) && l.serves(m.Class.String()) {
+				task = max(task, l.ID.Task)
+			}
+		}
+	})
+	return task
+}
+
 // refuseWithoutGPUs refuses the requests that wait while every GPU for their model is out of service, unless an
 // autoscaler may add one. It runs every watchInterval.
 func (e *Endpoint) refuseWithoutGPUs() {

@@ -124,6 +124,14 @@ func (c Class) String() string {
 	return string(b)
 }
 
+// WhyUnready returns UnreadyReason, unless a missing secret holds up the model's preparation.
+func (m *Model) WhyUnready() string {
+	if _, err := m.SecretEnv(); err != nil && m.Unprepared {
+		return err.Error()
+	}
+	return m.UnreadyReason
+}
+
 // CanRunOnWorkersOf reports whether m can run on the workers of owner's class. If the classes differ, those workers
 // must have enough whole GPUs, of kinds that m accepts. A model that names a MIG profile needs that isolation, so it
 // stays in its own class.

@@ -101,3 +101,14 @@ func TestSuspendedStartIsShownAsStarting(t *testing.T) {
 		unittest.Equal(t, "state", f.status("m").State, "cold")
 	})
 }
+
+func TestWorkersBeforeVersion4IgnoreTexts(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFixture(t, testModel("m"))
+		f.serveOne()
+		unittest.Equal(t, "current", f.WorkerIgnoringTexts("m"), 0)
+		f.runInLoopAndWait(func() { f.workers[1].report.ProtocolVersion = 3 })
+		unittest.Equal(t, "older", f.WorkerIgnoringTexts("m"), 1)
+		unittest.Equal(t, "unknown model", f.WorkerIgnoringTexts("x"), 0)
+	})
+}

@@ -161,7 +161,7 @@ func (x *exchange) prepare() (arrival schedule.RequestArrived, err error) {
 	// A model that cannot start is still served by an engine that it already has, unless it is a LoRA adapter (m.Base).
 	// The ticket is created only to check for such an engine, and queues nothing.
 	if m.UnreadyReason != "" && (m.Base != "" || !x.gateway.Endpoint.NewTicket(m, schedule.RequestArrived{}).HasEngine()) {
-		return arrival, Refusal(work.CodeUnavailable, "model "+m.Name+" cannot start: "+m.UnreadyReason, time.Second)
+		return arrival, Refusal(work.CodeUnavailable, "model "+m.Name+" cannot start: "+m.WhyUnready(), time.Second)
 	}
 
 	q.applyPresets(m, x.modelInPath)

@@ -125,18 +125,25 @@ func (c *captured) restamp(ctx context.Context, timeout time.Duration) (stamps, 
 	return within(ctx, timeout, func() stamps { return stampPaths(paths) })
 }
 
-// checkUnchanged fails if a file of which the revision has no copy is gone or different.
-func (c *captured) checkUnchanged(ctx context.Context) error {
+// checkRestorable fails if a file of which the revision has no usable copy is gone or different. A revision that is
+// served anyway may have different weights, since a return to it only drops a failed change. oldWorker is the task of a
+// worker that would ignore the copies, or 0.
+func (c *captured) checkRestorable(ctx context.Context, isServed bool, oldWorker uint64) error {
 	now, responds := c.restamp(ctx, filesTimeout)
 	if !responds {
 		return errReading
 	}
 	for _, path := range slices.Sorted(maps.Keys(c.Stamps)) {
 		switch {
-		case !filepath.IsAbs(path) || slices.ContainsFunc(c.Texts, func(t engine.Text) bool { return t.Path == path }):
+		case !filepath.IsAbs(path):
+		case slices.ContainsFunc(c.Texts, func(t engine.Text) bool { return t.Path == path }):
+			if oldWorker != 0 && now[path] != c.Stamps[path] {
+				return fmt.Errorf("%s has changed since then, and the worker in task %d is of an earlier release, which cannot run the kept copy: "+
+					"restore the file, or replace that worker with gpupool gpus drain and uncordon", path, oldWorker)
+			}
 		case now[path] == "":
 			return fmt.Errorf("%s is gone: restore it, or choose another revision from gpupool models history", path)
-		case now[path] != c.Stamps[path]:
+		case now[path] != c.Stamps[path] && !isServed:
 			return fmt.Errorf("%s has changed since then: to serve it as it is now, name it in gpupool models set", path)
 		}
 	}

@@ -125,7 +125,8 @@ func (s *Serving) Undo(ctx context.Context, name string, number int, caller *wor
 		if err := cmp.Or(allow(def.ModelSpec), s.checkActsAs(def.User, caller)); err != nil {
 			return def, err
 		}
-		if err := def.checkUnchanged(ctx); err != nil {
+		isServed := number == old.served().History.Latest().Number
+		if err := def.checkRestorable(ctx, isServed, s.endpoint.WorkerIgnoringTexts(name)); err != nil {
 			return def, work.Conflictf("model %s cannot return to revision %d: %s", name, number, err)
 		}
 		if def.Revision != "" && def.Base == "" {

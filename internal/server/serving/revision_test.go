@@ -98,6 +98,34 @@ func TestUndoRestoresTextsAndNeedsItsWeights(t *testing.T) {
 	unittest.Equal(t, "latest", s.storedModels()[0].History.Latest().Number, 3)
 }
 
+func TestUndoDropsAFailedChangeDespiteModifiedWeights(t *testing.T) {
+	spec := vllmModel(t, "m", modelfiletest.Tiny())
+	s := servingWith(t, spec)
+	s.tried("")
+	worked := s.described("m").Launch
+	must(t, os.WriteFile(filepath.Join(spec.Command[2], "chat_template.jinja"), []byte("new"), 0o600))
+	must(t, s.Put(t.Context(), spec, nil))
+	unittest.Contains(t, "before it fails", s.Undo(t.Context(), "m", 0, nil, allowAny), "has changed")
+	s.tried("bad template")
+	must(t, s.Undo(t.Context(), "m", 0, nil, allowAny))
+	unittest.Equal(t, "served", s.described("m").Launch, worked)
+}
+
+func TestOldWorkerCannotRestoreAnEditedText(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "vllm.yaml")
+	must(t, os.WriteFile(file, []byte("seed: 1"), 0o600))
+	def := servingWith(t, vllmModel(t, "m", modelfiletest.Tiny(), "--config", file)).storedModels()[0]
+	must(t, def.checkRestorable(t.Context(), false, 7))
+	must(t, os.WriteFile(file, []byte("seed: 2"), 0o600))
+	unittest.Contains(t, "edited", def.checkRestorable(t.Context(), false, 7), "task 7 is of an earlier release")
+}
+
+func TestUnpreparedSourceNamesItsMissingSecret(t *testing.T) {
+	m, err := New(host(t)).resolve(newStored(apitype.ModelSpec{Name: "m", Source: "/m", Secrets: []string{"ABSENT"}}, nil, nil), nil)
+	must(t, err)
+	unittest.Contains(t, "reason", m.WhyUnready(), "the secret ABSENT is not set")
+}
+
 func TestAliasMovesInOneStep(t *testing.T) {
 	s := servingWith(t, commandModel("a"), commandModel("b"))
 	for _, name := range []string{"a", "b", "a"} {
