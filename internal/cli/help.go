@@ -172,6 +172,9 @@ func flagError(c *cobra.Command, err error) error {
 			"To restart a task that fails, use --retries",
 			bad.GetValue())
 	}
+	if bad, ok := errors.AsType[*pflag.InvalidValueError](err); ok && bad.GetFlag().Name == "to" && c.Name() == "undo" {
+		return cmdenv.Usagef("--to: expected a number from gpupool models history, got %q", bad.GetValue())
+	}
 	if unknown != nil {
 		if near := similarFlag(c, unknown.GetSpecifiedName()); near != "" {
 			return cmdenv.Usagef("unknown flag --%s: did you mean --%s? See %s --help", unknown.GetSpecifiedName(), near, c.CommandPath())

@@ -24,10 +24,9 @@ func (a *app) editCommand(ctx context.Context, api *client.Client, before apityp
 	if old.Base != "" || len(given) > 0 && !onlyFlags && from == (source{}) { // A whole command stands for itself.
 		return nil
 	}
-	kind, _ := engine.Find(cmp.Or(old.Engine, cmp.Or(before.Fit, &apitype.ModelFit{}).Engine, "command")) // The server has checked it.
-	allFailed := before.History != nil && !slices.ContainsFunc(before.History, func(r apitype.ModelHistoryEntry) bool { return r.State != "failed" })
-	if allFailed && old.Source != "" && (onlyFlags || len(given) > 1) { // Any of its flags may be the mistake.
-		old.Command = nil
+	kind := kindOf(before)
+	if old.Source != "" && (onlyFlags || len(given) > 1) {
+		old.Command = flagsToKeep(before)
 	}
 	if command := engine.WithImage(old.Command, u.Spec.Image); command != nil && old.Image == "" && u.Spec.Image != "" {
 		old.Command, u.Spec.Image, u.Fields = command, "", append(u.Fields, "command")

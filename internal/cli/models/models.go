@@ -94,10 +94,16 @@ func reasonOf(m apitype.Model) string {
 			return strings.TrimSuffix(fmt.Sprintf("starting, %.0f s of about %.0f s; %s", c.StartingS, c.StartS, m.Reason), "; ")
 		}
 	}
-	if r := m.Revision; r != nil && r.State == "failed" && m.Reason != "" && !strings.Contains(m.Reason, r.Failure) { // An old failure must not hide a new one.
-		return m.Reason + "; " + revisionText(m)
+	text := revisionText(m)
+	if r := m.Revision; r != nil && r.State == "failed" {
+		if m.State == "cold" {
+			text = "its new revision failed, so its next start uses the previous one: " + r.Failure
+		}
+		if m.Reason != "" && !strings.Contains(m.Reason, r.Failure) { // An old failure must not hide a new one.
+			return m.Reason + "; " + text
+		}
 	}
-	return cmp.Or(revisionText(m), m.Reason)
+	return cmp.Or(text, m.Reason)
 }
 
 // revisionText describes a rollout that is under way or has failed, or returns "".
@@ -173,7 +179,11 @@ func showModel(w io.Writer, m apitype.Model, _ bool) {
 	}
 	for _, r := range m.History {
 		if r.Serving {
-			rows = append(rows, []string{"Revision", fmt.Sprintf("%d (%s)", r.Number, r.State)})
+			text := fmt.Sprintf("%d (%s)", r.Number, r.State)
+			if last := latestRevision(m); !last.Serving {
+				text = fmt.Sprintf("%d (%s), shown below; engines get revision %s", last.Number, last.State, text)
+			}
+			rows = append(rows, []string{"Revision", text})
 		}
 	}
 	rows = append(rows, specRows(m)...)

@@ -27,8 +27,9 @@ func (a *app) modelHistory() *cobra.Command {
 	return &cobra.Command{
 		Use:   "history NAME",
 		Short: "List a model's last ten revisions",
-		Long: `Lists a model's revisions, and marks the one that is served. A revision is started once an engine
-has passed its health check, and proven once one has answered. -o yaml shows whole definitions.`,
+		Long: `Lists a model's revisions, and marks the one that is served. A revision is untried until an engine
+has run it, started once one has passed its health check, proven once one has answered, and failed
+if it could not start or answer. -o yaml shows whole definitions.`,
 		RunE: cmdenv.Query(a.Env, func(ctx context.Context, api *client.Client, args []string) ([]apitype.ModelHistoryEntry, error) {
 			m, err := api.Model(ctx, args[0])
 			if err == nil && m.History == nil {
@@ -70,7 +71,8 @@ func (a *app) modelUndo() *cobra.Command {
 		Use:   "undo NAME",
 		Short: "Return to an earlier revision of a model",
 		Long: `Rolls out an earlier revision under a new number, with its script and configuration file as they
-were. Settings that apply at once, such as aliases and --for, stay as they are.`,
+were. Settings that apply at once, such as aliases and --for, stay as they are. Weights are not
+kept, so they must still be there, unmodified.`,
 		Example: "  gpupool models undo chat --wait\n  gpupool models undo chat --to 3",
 	}
 	c.RunE = a.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
@@ -120,8 +122,8 @@ func (a *app) modelExport() *cobra.Command {
 	return &cobra.Command{
 		Use:   "export",
 		Short: "Print all models as the models: of a configuration file",
-		Long: `Prints what was said of each model, without a change that has failed. Secrets are named, and values
-that look like secrets are left out with a warning.`,
+		Long: `Prints each model's source or command and its settings, without any change that has failed.
+Secrets are named, and values that look like secrets are left out with a warning.`,
 		RunE: a.WithClient(func(ctx context.Context, api *client.Client, _ []string) error {
 			export, err := api.ExportModels(ctx)
 			if err != nil {

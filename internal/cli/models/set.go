@@ -27,7 +27,8 @@ func (a *app) modelSet() *cobra.Command {
 		Args:  cobra.MinimumNArgs(1),
 		Long: `Changes only what is named. --env, --secret, --param and --preset change single entries; other
 lists, such as --for and --alias, are replaced. An alias of another model moves to this one.
-SOURCE replaces the weights, and each FLAG that flag of the engine. A failed change is left out.
+SOURCE replaces the weights. Each FLAG is added to the engine's command, or changed there.
+If the last change failed, this one starts from the last revision that worked.
 The old engine serves until the new one answers, and stays if that fails.
 A model that does not exist yet is added.`,
 		Example: `  gpupool models set chat --parallel 16 --ttl 30m
@@ -86,10 +87,7 @@ func (a *app) setModel(ctx context.Context, api *client.Client, c *cobra.Command
 	if onlyFlags && m.Spec != nil {
 		a.PrintErrln("command:", format.List(m.Spec.Command, " ", shellWord))
 	}
-	if last := latestRevision(before); last.State == "failed" && len(before.History) > 1 && latestRevision(m).Number > last.Number {
-		notes += fmt.Sprintf("note: revision %d had failed, so its change is left out\n", last.Number)
-	}
-	a.PrintErrf("%s", notes)
+	a.PrintErrf("%s%s", notes, carryOverNote(before, m, given.Command, update.Fields))
 	return a.reportModel(ctx, api, m, flags.wait, changeHeadline(before, m))
 }
 

@@ -172,7 +172,8 @@ func (a *app) drainCmd() *cobra.Command {
 		`Drains GPUs, given by number or UUID. Their tasks, including non-preemptible ones, get SIGTERM, are
 killed after their grace period, and are requeued at their old queue position. External leases last
 one more TTL and cannot be renewed. A parked task stays parked if its host has another GPU to wake
-on. A drained GPU stays unschedulable until it is uncordoned.`, x)
+on. Models move to other GPUs first, and serve meanwhile; without room, they stop at a quiet moment.
+A drained GPU stays unschedulable until it is uncordoned.`, x)
 	c.Flags().StringVar(&x.reason, "reason", "", "reason, shown with the GPU's health and to the affected tasks")
 	c.Flags().BoolVarP(&x.wait, "wait", "w", false, "wait until the GPUs are empty, and report progress")
 	return c

@@ -60,6 +60,44 @@ func (k Kind) MergeFlags(args, given []string) (merged []string) {
 	return merged
 }
 
+// splitFlags returns each option with its values. It leaves out the words before the first.
+func splitFlags(args []string) (flags [][]string) {
+	for _, word := range args {
+		if isOption(word) {
+			flags = append(flags, nil)
+		}
+		if last := len(flags) - 1; last >= 0 {
+			flags[last] = append(flags[last], word)
+		}
+	}
+	return flags
+}
+
+// SubtractFlags returns the options of args, with their values, that other lacks or gives other values.
+func SubtractFlags(args, other []string) (rest []string) {
+	others := splitFlags(other)
+	for _, words := range splitFlags(args) {
+		if !slices.ContainsFunc(others, func(o []string) bool { return slices.Equal(o, words) }) {
+			rest = append(rest, words...)
+		}
+	}
+	return rest
+}
+
+// FlagsNamedIn returns the options of args, with their values, that a text such as an engine's error mentions.
+func (k Kind) FlagsNamedIn(args []string, text string) (named []string) {
+	mentioned := map[string]bool{}
+	for word := range strings.FieldsFuncSeq(text, func(r rune) bool { return strings.ContainsRune(" \t\n:;,/()'\"`", r) }) {
+		mentioned[k.optionName(strings.TrimRight(word, "."))] = true
+	}
+	for _, words := range splitFlags(args) {
+		if mentioned[k.optionName(words[0])] {
+			named = append(named, words...)
+		}
+	}
+	return named
+}
+
 // WithFlags is MergeFlags for a whole command. The options of a launcher or of docker run are not the engine's.
 func (k Kind) WithFlags(command, given []string) ([]string, error) {
 	start, c := 1, FindContainer(command)
