@@ -12,7 +12,7 @@ import (
 var sharedState = []string{"Task", "pool", "taskStore", "leaseStore", "poolStore", "passTriggers"}
 
 // checkOwners requires that each field of the engine's shared state is assigned by the methods of
-// one type (core/engine/DESIGN.md). The compiler cannot, as they are in one package.
+// one type (ADR 22). The compiler cannot, as they are in one package.
 func checkOwners(t *tree) (found []violation) {
 	i := slices.IndexFunc(t.pkgs, func(p *pkg) bool { return p.path == "core/engine" })
 	if i < 0 {

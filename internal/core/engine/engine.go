@@ -53,7 +53,7 @@ func (c Config) withDefaults() Config {
 	return c
 }
 
-// Engine routes events to policies and facts to stores (DESIGN.md). It is
+// Engine routes events to policies and facts to stores (ADR 22). It is
 // not safe for concurrent use.
 //
 // A lease is a task's allocation from one placement. An external lease holds GPUs for a program that a client runs

@@ -12,7 +12,7 @@ import (
 
 // A GPU's health has three independent sources: an operator, its driver, and the engine's own quarantine. A verdict is
 // a source's request to take the GPU out of service. No source can lift another's verdict, and the most severe wins
-// (../DESIGN.md). GPUHealthChanged is both the journaled change and the stored health record of a GPU.
+// (ADR 13). GPUHealthChanged is both the journaled change and the stored health record of a GPU.
 
 // VerdictRecord is the verdict of an operator or a driver on a GPU.
 type VerdictRecord struct {

@@ -32,7 +32,7 @@ func open() (*library, cudaVersion, error) {
 // symbol in its "c" tag, in order, and stops at the first missing symbol. All are resolved up front, because calling a
 // missing one would crash the process.
 //
-// This file is built only with cgo. purego also works without it, but that binary would no longer be static (site/DESIGN.md).
+// This file is built only with cgo. purego also works without it, but that binary would no longer be static (ADR 10).
 func bindLibrary(functions any) error {
 	// dlerror's message belongs to the thread that failed, and purego reads it in a separate call.
 	runtime.LockOSThread()
