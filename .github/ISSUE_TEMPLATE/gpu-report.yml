@@ -1,0 +1,41 @@
+name: Report from a real GPU
+description: gpupool has only run on mocks. Tell us what it does on your hardware, also if all went well.
+title: "GPU report: "
+body:
+  - type: markdown
+    attributes:
+      value: |
+        With the server running, please run:
+
+        ```sh
+        sudo gpupool doctor --run --report gpupool-report.txt
+        ```
+
+        It starts short tasks on free GPUs only. The file has no host names, user names, paths or UUIDs.
+  - type: input
+    id: hardware
+    attributes:
+      label: GPUs and driver
+      placeholder: 2 x RTX 4090, driver 580.82
+    validations:
+      required: true
+  - type: textarea
+    id: output
+    attributes:
+      label: What doctor printed
+      description: Unlike the file, this can have names and paths. Remove what is private.
+      render: text
+    validations:
+      required: true
+  - type: textarea
+    id: report
+    attributes:
+      label: The report
+      description: Attach gpupool-report.txt. Our NVML mock loads it as your machine.
+    validations:
+      required: true
+  - type: textarea
+    id: notes
+    attributes:
+      label: Anything else
+      description: The engines and models that you tried, and what you expected to go differently.
