@@ -65,7 +65,8 @@ func (c *Cluster) awaitInspection(ctx context.Context, name string, lastLine fun
 		if err != nil {
 			return "", err
 		}
-		if p.Status.Phase == corev1.PodPending {
+		phase := podinfo.PhaseWithoutSidecars(p)
+		if phase == corev1.PodPending {
 			why, hopeless := c.whyPending(ctx, p)
 			if hopeless {
 				return "", errors.New(why)
@@ -81,10 +82,10 @@ func (c *Cluster) awaitInspection(ctx context.Context, name string, lastLine fun
 		}
 		text = text[strings.LastIndex(text, "\n")+1:]
 		lastLine(text)
-		if p.Status.Phase == corev1.PodSucceeded {
+		if phase == corev1.PodSucceeded {
 			return p.Spec.NodeName, err
 		}
-		if p.Status.Phase == corev1.PodFailed {
+		if phase == corev1.PodFailed {
 			_, initFailure := podinfo.FailedInit(p)
 			return "", fmt.Errorf("its pod failed: %s", cmp.Or(p.Status.Message, initFailure, podinfo.Termination(p)+" "+text))
 		}

@@ -93,7 +93,7 @@ func (c *Cluster) applyWorker(ctx context.Context, p *corev1.Pod) error {
 		if err != nil {
 			return fmt.Errorf("cannot read the server's own pod, whose image has the worker's binary: %w", err)
 		}
-		serverContainer := server.Spec.Containers[0]
+		serverContainer := podinfo.Container(server, "gpupool")
 		p.Spec.ImagePullSecrets = server.Spec.ImagePullSecrets
 		p.Spec.InitContainers = []corev1.Container{{
 			Name: "gpupool", Image: serverContainer.Image, ImagePullPolicy: serverContainer.ImagePullPolicy, Command: w.InstallCommand,
