@@ -18,6 +18,14 @@ resources: {}
 modelCache: {}
 # With a host, an Ingress leads to the API and the web UI. ingress-nginx is told not to buffer streams.
 ingress: {host: "", className: "", tlsSecret: "", annotations: {}}
+# A Secret of yours, whose keys are added to files: admin.token, metrics-token, installation.
+existingSecret: ""
+# A Secret of yours with a key for each of the secrets that settings.models names, such as HF_TOKEN.
+modelSecret: ""
+# Merged into the server's pod: {metadata: {labels: …}, spec: {containers: [{name: gpupool, env: […]}]}}.
+podOverlay: {}
+# For the Prometheus operator. It needs metrics-token, in existingSecret or in files.
+serviceMonitor: {enabled: false, labels: {}}
 # The configuration, as in config.example.yaml. A change of tenants or models needs no restart.
 settings: {}
 # Files that the configuration refers to, by their names in /etc/gpupool.

@@ -45,7 +45,8 @@ func (s Store) List(tenant string) ([]string, error) {
 			return nil, fmt.Errorf("secrets cannot be listed: %w", err)
 		}
 		for _, e := range entries {
-			if name, ok := strings.CutSuffix(e.Name(), suffix); ok && e.Type().IsRegular() && work.ValidSecretName(name) {
+			// Kubernetes mounts each key of a Secret as a symlink.
+			if name, ok := strings.CutSuffix(e.Name(), suffix); ok && work.ValidSecretName(name) && (e.Type().IsRegular() || s.Has(tenant, name)) {
 				out = append(out, name)
 			}
 		}
@@ -125,7 +126,7 @@ func (s Store) Remove(tenant, name string) error {
 	err := os.Remove(file)
 	switch {
 	case errors.Is(err, fs.ErrNotExist) && s.Has(tenant, name):
-		return work.Conflictf("secret %s comes from the server's own credentials (systemd): it is removed there", name)
+		return work.Conflictf("secret %s comes from the server's own credentials (systemd, or a Kubernetes Secret): it is removed there", name)
 	case errors.Is(err, fs.ErrNotExist):
 		return unknownSecret(tenant, name)
 	case err != nil:

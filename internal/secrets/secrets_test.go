@@ -237,3 +237,14 @@ func TestPinnedShellIsKept(t *testing.T) {
 	unpin()
 	must(t, s.DeleteShell("a", ".shell-1"))
 }
+
+func TestKubernetesSecretIsListed(t *testing.T) {
+	s := Store{Credentials: t.TempDir()}
+	must(t, os.Mkdir(filepath.Join(s.Credentials, "..data"), 0o700))
+	must(t, os.WriteFile(filepath.Join(s.Credentials, "..data", "KEY@models"), []byte("x"), 0o400))
+	must(t, os.Symlink("..data/KEY@models", filepath.Join(s.Credentials, "KEY@models")))
+	must(t, os.Symlink("..data/GONE@models", filepath.Join(s.Credentials, "GONE@models")))
+	if names, err := s.List("models"); !slices.Equal(names, []string{"KEY"}) {
+		t.Errorf("got %v, %v", names, err)
+	}
+}

@@ -2,10 +2,11 @@
 {{- if ne .Release.Namespace "gpupool" }}
 {{- fail "a cluster has one gpupool, and its gate knows where that is: give --namespace gpupool" }}
 {{- end }}
-{{- $shared := and (dig "journal" "url" "" .Values.settings) .Values.files.installation (get .Values.files "admin.token") }}
+{{- $shared := and (dig "journal" "url" "" .Values.settings) (or .Values.existingSecret (and .Values.files.installation (get .Values.files "admin.token"))) }}
 {{- if and (gt (int .Values.replicas) 1) (not $shared) }}
-{{- fail "several replicas need settings.journal.url, and the files installation and admin.token: see docs/kubernetes.md" }}
+{{- fail "several replicas need settings.journal.url, and the files installation and admin.token, in files or in existingSecret: see docs/kubernetes.md" }}
 {{- end }}
+{{- $modelSecrets := list }}
 {{- /* The server would find these errors only at its next start, and values.schema.json cannot express them. */}}
 {{- range $list := list "tenants" "models" }}
 {{- $seen := dict "" true }}
@@ -15,6 +16,7 @@
 {{- $name := toString (get $x "name") }}
 {{- if hasKey $seen $name }}{{ fail (printf "settings.%s[%d].name: expected a name of its own, got %q" $list $i $name) }}{{ end }}
 {{- $_ := set $seen $name true }}
+{{- range $x.secrets }}{{ $modelSecrets = append $modelSecrets (toString . | splitList "=" | last) }}{{ end }}
 {{- if and (float64 $x.limit_gpus) (gt (float64 $x.guarantee_gpus) (float64 $x.limit_gpus)) }}
 {{- fail (printf "settings.tenants[%d].guarantee_gpus: expected at most limit_gpus (%v), got %v" $i $x.limit_gpus $x.guarantee_gpus) }}
 {{- end }}
@@ -51,6 +53,8 @@
 {{- if eq $x.kind "Secret" }}
 {{- $_ := unset $x "data" }}
 {{- $_ := set $x "stringData" (merge (dict "config.yaml" (toYaml $.Values.settings)) $.Values.files) }}
+{{- else if and (eq $x.kind "Service") (get ($.Values.serviceMonitor | default dict) "enabled") }}
+{{- $_ := set $x.metadata "labels" (dict "app" "gpupool") }}
 {{- else if eq $x.kind "StatefulSet" }}
 {{- $pod := $x.spec.template.spec }}
 {{- $_ := set $pod "tolerations" (concat $pod.tolerations ($.Values.tolerations | default list)) }}
@@ -63,6 +67,18 @@
 {{- $_ := set (first $pod.containers) "image" ($.Values.image | default (printf "gpupool:%s" ($.Chart.AppVersion | default "latest"))) }}
 {{- /* The server reloads tenants and models by itself. Any other change restarts it. */}}
 {{- $_ := set $x.spec.template.metadata "annotations" (dict "gpupool.dev/settings" (list (omit $.Values.settings "tenants" "models") $.Values.files | toJson | sha256sum)) }}
+{{- /* Existing Secrets join the settings in /etc/gpupool. One that a model lacks must not keep the server from starting. */}}
+{{- $sources := list }}
+{{- with $.Values.existingSecret }}{{ $sources = append $sources (dict "secret" (dict "name" .)) }}{{ end }}
+{{- if and $.Values.modelSecret $modelSecrets }}
+{{- $items := list }}
+{{- range $modelSecrets | uniq | sortAlpha }}{{ $items = append $items (dict "key" . "path" (print . "@models")) }}{{ end }}
+{{- $sources = append $sources (dict "secret" (dict "name" $.Values.modelSecret "optional" true "items" $items)) }}
+{{- end }}
+{{- with $sources }}
+{{- $_ := set $pod "volumes" (list (dict "name" "settings" "projected" (dict "sources" (prepend . (dict "secret" (dict "name" "settings")))))) }}
+{{- end }}
+{{- with $.Values.podOverlay }}{{ include "gpupool.overlay" (list $x.spec.template .) }}{{ end }}
 {{- if ne (int $.Values.replicas) 1 }}{{ $_ := set $x.spec "replicas" (int $.Values.replicas) }}{{ end }}
 {{- $volume := (first $x.spec.volumeClaimTemplates).spec }}
 {{- $_ := set $volume.resources.requests "storage" $.Values.storage.size }}

@@ -90,6 +90,31 @@ func TestKubernetesChart(t *testing.T) {
 	}
 }
 
+func TestKubernetesChartFitsAPlatform(t *testing.T) {
+	hosttest.Long(t)
+	t.Parallel()
+	for values, wanted := range map[string][]string{
+		"{replicas: 2, existingSecret: own, settings: {journal: {url: 'redis://r'}}}":       {"- secret: name: settings - secret: name: own"},
+		"{modelSecret: hub, settings: {models: [{name: a, secrets: [A, B=A]}, {name: b}]}}": {"items: - key: A path: A@models name: hub optional: true"},
+		"{serviceMonitor: {enabled: true}}":                                                 {"Prometheus needs a token"},
+		"{serviceMonitor: {enabled: true, labels: {release: p}}, existingSecret: own}": {
+			`{name: "own", key: metrics-token}`, `{"release":"p"}`, "kind: Service metadata: labels: app: gpupool",
+		},
+		"podOverlay: {metadata: {labels: {team: ml}}, spec: {containers: [{name: gpupool, env: [{name: A, value: b}]}, {name: log, image: l}]}}": {
+			"app: gpupool team: ml", `value: "8471" - name: A value: b`, "- image: l name: log", "gpupool.dev/settings",
+		},
+	} {
+		cmd := exec.CommandContext(t.Context(), nodetest.Tool(t, "helm"), "template", "gpupool", deployDir, "-n", "gpupool", "-f", "-")
+		cmd.Stdin = strings.NewReader(values)
+		out, _ := cmd.CombinedOutput() // One case expects an error.
+		for _, want := range wanted {
+			if !strings.Contains(strings.Join(strings.Fields(string(out)), " "), want) {
+				t.Errorf("%s: no %q in\n%s", values, want, out)
+			}
+		}
+	}
+}
+
 // TestKubernetesChartValues checks that Helm refuses the typos that the server would, and accepts the spellings that it does.
 func TestKubernetesChartValues(t *testing.T) {
 	hosttest.Long(t)

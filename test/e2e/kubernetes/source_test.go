@@ -133,7 +133,7 @@ func newSourceCluster(t *testing.T, servers int, cache object) *sourceCluster {
 	harness.Must(t, err)
 	settings := object{"kubernetes": object{"pod_template": "/etc/gpupool/worker.yaml"}}
 	c.values = object{"replicas": servers, "modelCache": cache, "settings": settings, "ingress": object{"host": "models.example"},
-		"files": object{"worker.yaml": string(template), "installation": "0a1b2c3d", "admin.token": replicaToken}}
+		"files": object{"worker.yaml": string(template), "installation": "0a1b2c3d"}, "existingSecret": "tokens", "modelSecret": "hub"}
 	if first := c.real.Nodes[0]; servers > 1 {
 		redis := first.Command("redis-server", "--protected-mode", "no", "--dir", "/run", "--appendonly", "yes", "--appendfsync", "always")
 		harness.Must(t, redis.Start())
@@ -141,6 +141,8 @@ func newSourceCluster(t *testing.T, servers int, cache object) *sourceCluster {
 		settings["journal"] = object{"url": "redis://" + first.IP() + ":6379", "lease": "10s"}
 	}
 	c.createStorage()
+	c.kubectl("-n", "gpupool", "create", "secret", "generic", "tokens", "--from-literal=admin.token="+replicaToken)
+	c.kubectl("-n", "gpupool", "create", "secret", "generic", "hub", "--from-literal=HF_TOKEN=hf_test")
 	if cache["hostPath"] == nil { // The standard forbids such volumes.
 		c.kubectl("label", "namespace", "gpupool", "pod-security.kubernetes.io/enforce=restricted")
 	}
@@ -187,7 +189,7 @@ func (c *sourceCluster) serveHub() string {
 func (c *sourceCluster) deploy(image string) {
 	var models []object
 	for name, source := range c.sources {
-		models = append(models, object{"name": name, "source": source, "image": image})
+		models = append(models, object{"name": name, "source": source, "image": image, "secrets": []string{"HF_TOKEN"}})
 	}
 	c.values["settings"].(object)["models"] = models
 	text, err := json.Marshal(c.values)
