@@ -71,7 +71,7 @@ func drawServable(seed uint64) (Deployment, Score) {
 // placed by hand on the same GPUs. GPUPOOL_SEED selects other deployments.
 func TestNeverWorseThanStatic(t *testing.T) {
 	t.Parallel()
-	n := 10
+	n := 20
 	if !testing.Short() {
 		n = 200
 		hosttest.Long(t)
