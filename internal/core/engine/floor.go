@@ -110,7 +110,7 @@ func (pl *placer) chooseFloor(p *pool, size int) (gpus []int) {
 	for _, l := range pl.modelWorkers(p) {
 		if len(gpus) < size || slices.Contains(p.Floor.PinnedWorkers, l.Task) {
 			gpus = append(gpus, slices.DeleteFunc(gpusOf(l.heldParts()), func(g int) bool { return slices.Contains(gpus, g) })...)
-			if anyGPU(l.heldParts(), func(g int) bool { return pl.gpuAt(g).Health == gpu.HealthDraining }) {
+			if anyGPU(l.heldParts(), pl.isDraining) {
 				size += len(gpusOf(l.heldParts())) // Its successor needs as many before it has left.
 			}
 		}
@@ -143,6 +143,8 @@ func (pl *placer) chooseFloor(p *pool, size int) (gpus []int) {
 	gpus = slices.Concat(gpus, free[:needed], lent, free[needed:], taken)
 	return gpus[:min(size, len(gpus))]
 }
+
+func (pl *placer) isDraining(g int) bool { return pl.gpuAt(g).Health == gpu.HealthDraining }
 
 // modelWorkers lists the open leases of a pool's model workers: pinned ones first, then the largest, then those
 // with engines, then the oldest.
@@ -230,7 +232,7 @@ func (pl *placer) keptFrom(t *Task, p *pool) []int {
 	if len(floor) == 0 || t.IsModelWorker() || t.IsParked() {
 		return nil
 	}
-	if p != t.pool {
+	if p != t.pool || slices.ContainsFunc(floor, pl.isDraining) { // The models are moving to the floor's free GPUs.
 		return floor
 	}
 	guaranteed := pl.pools.floorIsGuaranteed()

@@ -326,11 +326,17 @@ func TestOversizedJobIsToldWhatItWaitsFor(t *testing.T) {
 }
 
 func TestSuccessorOfADrainedWorkerGetsTheNextGPU(t *testing.T) {
-	l := newFloorLab(t, 3, work.Floor{GPUs: 1, Needed: 1})
-	old, job, other, next := l.worker(), l.job(1, work.Spec{}), l.job(1, work.Spec{}), l.job(1, work.Spec{Tenant: "b"})
-	l.step(SetGPUVerdict{gpusOf(old.lease.heldParts())[0], gpu.VerdictDrain, "a fan", "ann"})
-	successor := l.worker()
-	l.step(Cancel{Task: job.ID})
-	l.expect(work.StateRunning, old, successor, other)
-	l.expect(work.Queued, next)
+	for others := range 2 { // Without another GPU, the queued job is oversized.
+		l := newFloorLab(t, 2+others, work.Floor{GPUs: 1, Needed: 1})
+		old, job := l.worker(), l.job(1, work.Spec{})
+		for range others {
+			l.job(1, work.Spec{})
+		}
+		next := l.job(1, work.Spec{Tenant: "b"})
+		l.step(SetGPUVerdict{gpusOf(old.lease.heldParts())[0], gpu.VerdictDrain, "a fan", "ann"})
+		successor := l.worker()
+		l.step(Cancel{Task: job.ID})
+		l.expect(work.StateRunning, old, successor)
+		l.expect(work.Queued, next)
+	}
 }
