@@ -28,7 +28,7 @@ func OllamaStores(env []string) []string {
 		return []string{dir}
 	}
 	return []string{
-		filepath.Join(program.Getenv(env, "HOME"), ".ollama/models"), "/usr/share/ollama/.ollama/models",
+		filepath.Join(program.Getenv(env, "HOME"), ".ollama", "models"), "/usr/share/ollama/.ollama/models",
 		"/var/lib/ollama/.ollama/models", "/var/lib/ollama", "/var/snap/ollama/common/models",
 	}
 }
