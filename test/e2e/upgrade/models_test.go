@@ -105,11 +105,11 @@ func upgradeModelWorkers(t *testing.T, commit string) {
 			h.add("later", "", "--gpu-memory-utilization 0.85")
 			h.ask(earlier...)
 			h.ask("later")
-			if commit == "a7e8ce80" {
+			if commit == "a7e8ce80" && c.gpus == 4 {
 				h.wantOneStartEach(earlier...)
 			}
-			// Since 0.5.0 a worker can run any model. The stand-in starts sooner than a first sleep is expected to end, so
-			// the scheduler may rightly start a second engine there instead of swapping.
+			// Since 0.5.0 a worker can run any model, and a free GPU gets such a worker. The stand-in starts sooner than a
+			// first sleep is expected to end, so the scheduler may rightly start a second engine there instead of swapping.
 			for _, name := range append(earlier, "later") {
 				if events := h.events(name); strings.Contains(events, `"kind":"oom"`) {
 					t.Errorf("model %s ran out of memory:\n%s", name, events)
