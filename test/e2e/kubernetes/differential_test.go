@@ -173,9 +173,6 @@ func (r *faultRun) workload(namespace, kind string) object {
 	pod := func(restartPolicy, atEnd string) object {
 		spec := template(1, "sh", "-c", workloadScript, r.dir, namespace+"-"+kind, atEnd)
 		spec["restartPolicy"] = restartPolicy
-		if r.fault.name != nodeDies { // on a busy machine, a restart may take longer than the cluster's short default
-			spec["tolerations"] = []object{{"key": "node.kubernetes.io/unreachable", "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 300}}
-		}
 		return spec
 	}
 	switch kind {

@@ -51,9 +51,10 @@ func newNodeCluster(t *testing.T, o nodetest.Options) *nodeCluster {
 	return c
 }
 
-// in returns the cluster for use in a subtest, whose waits time out after ten minutes.
+// in returns the cluster for use in a subtest, whose waits time out after 15 minutes. Kubernetes takes six to evict the
+// pods of a dead node.
 func (c *nodeCluster) in(t *testing.T) *nodeCluster {
-	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), 15*time.Minute)
 	t.Cleanup(cancel)
 	server := &harness.Server{T: t, Data: c.Data, Addr: c.Addr}
 	return &nodeCluster{&realCluster{Plane: c.Plane, Server: server, ctx: ctx}, c.real}

@@ -218,9 +218,14 @@ func (c *sourceCluster) drain(flags ...string) {
 	harness.Must(c.T, err)
 	node := m.Copies[0].Host
 	c.T.Log(c.kubectl(append([]string{"drain", node, "--ignore-daemonsets", "--delete-emptydir-data", "--timeout=10m"}, flags...)...))
+	if left := c.workers(".spec.nodeName"); slices.Contains(left, node) || len(left) == 0 {
+		c.T.Errorf("after the drain of %s, the workers are on %v", node, left)
+	}
+	c.await("it has moved", func(m apitype.Model) bool {
+		return m.State != "cold" && !slices.ContainsFunc(m.Copies, func(x apitype.ModelCopy) bool { return x.Host == node })
+	})
 	c.kubectl("uncordon", node)
 	c.kubectl("-n", "gpupool", "rollout", "status", "statefulset/gpupool")
-	c.await("it has an engine", func(m apitype.Model) bool { return m.State != "cold" })
 }
 
 // underStreams makes a change while each model streams to a client that never retries. Like a Service, the clients

@@ -215,10 +215,12 @@ func (p *Plane) args(name string) []string {
 			"--token-auth-file=tokens.csv", "--service-account-issuer=https://kubernetes.default.svc", "--service-account-key-file=sa.key",
 			"--service-account-signing-key-file=sa.key", "--kubelet-preferred-address-types=InternalIP",
 		}
-	case Controller: // Simulated nodes need no node lifecycle controller.
+	case Controller:
+		if !p.options.NoKwok { // Simulated nodes send no heartbeats.
+			commonFlags = append(commonFlags, "--node-monitor-grace-period=1h")
+		}
 		return append(commonFlags, "--service-account-private-key-file=sa.key",
-			"--root-ca-file=apiserver/apiserver.crt", "--node-monitor-grace-period=1h",
-			"--flex-volume-plugin-dir=flex")
+			"--root-ca-file=apiserver/apiserver.crt", "--flex-volume-plugin-dir=flex")
 	case Kwok:
 		return []string{
 			"--config=kwok.yaml", "--kubeconfig=kubeconfig", "--manage-nodes-with-label-selector=!real", "--node-ip=127.0.0.1",

@@ -173,9 +173,10 @@ func (c *Cluster) startControlPlane() {
 		Flags: map[string][]string{
 			controlplane.APIServer: {
 				"--bind-address=0.0.0.0", "--advertise-address=" + ControlIP, "--authorization-mode=Node", "--enable-admission-plugins=NodeRestriction",
-				"--enable-aggregator-routing", "--default-unreachable-toleration-seconds=5",
+				"--enable-aggregator-routing",
 			},
-			controlplane.Controller: {"--node-monitor-grace-period=30s", "--node-monitor-period=2s", "--node-eviction-rate=10", "--pvclaimbinder-sync-period=2s"},
+			// The timeouts for failures are Kubernetes' defaults, because shorter ones would hide how long users wait.
+			controlplane.Controller: {"--pvclaimbinder-sync-period=2s"},
 		},
 	})
 	SkipUnlessInstalled(c.t, err)

@@ -62,8 +62,6 @@ clusterDNS: [127.0.0.1] # there is none, so lookups fail at once
 volumePluginDir: /var/lib/kubelet/flex
 imageGCHighThresholdPercent: 100
 evictionHard: {memory.available: 10Mi, nodefs.available: 10Mi, imagefs.available: 10Mi}
-nodeLeaseDurationSeconds: 12
-nodeStatusUpdateFrequency: 3s
 `
 
 const cniConfig = `{"cniVersion": "1.0.0", "name": "pods", "plugins": [{"type": "bridge", "bridge": "cni0", "isDefaultGateway": true,
@@ -125,8 +123,8 @@ func (n *Node) boot() {
 	n.StartKubelet()
 }
 
-// PowerOff kills everything on the node at once, and keeps its disk. The control plane notices after 30 seconds, and
-// evicts its pods 5 seconds later.
+// PowerOff kills everything on the node at once, and keeps its disk. The control plane notices after 50 seconds, and
+// evicts its pods 5 minutes later.
 func (n *Node) PowerOff() {
 	if n.init == nil {
 		return
