@@ -94,6 +94,7 @@ func newCluster(a *kubeapi.Client, o Options) *Cluster {
 	c := &Cluster{opts: o, api: a, recorders: podio.NewRecorders(a), owners: workload.NewOwners(a.GetJSON)}
 	c.nodes = inventory.New(o.Namespace, o.Tolerate, o.ExactDevices)
 	c.pods = members.NewTable(o.Installation, o.Namespace, c.nodes, members.Callbacks{
+		OnlySidecarsLeft: c.endSidecars,
 		TaskEnded:        c.resumeJob,
 		NodeFault:        c.markDisrupted,
 		StartReplacement: c.startReplacement,

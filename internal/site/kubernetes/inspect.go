@@ -65,7 +65,8 @@ func (c *Cluster) awaitInspection(ctx context.Context, name string, lastLine fun
 		if err != nil {
 			return "", err
 		}
-		phase := podinfo.PhaseWithoutSidecars(p)
+		p = podinfo.WithoutSidecars(p)
+		phase := p.Status.Phase
 		if phase == corev1.PodPending {
 			why, hopeless := c.whyPending(ctx, p)
 			if hopeless {

@@ -21,6 +21,7 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/util/wait"
 )
 
 // This file starts and stops the pod of each task member. What the runner interface calls a program is here the pod of
@@ -282,6 +283,16 @@ func (c *Cluster) Stop(ctx context.Context, id runner.ID, grace time.Duration, _
 		return err
 	}
 	return c.api.DeletePod(ctx, pod, seconds)
+}
+
+// endSidecars deletes a pod whose command has ended. The first delay lets readers finish its log.
+func (c *Cluster) endSidecars(p *corev1.Pod) {
+	const delay, graceSeconds = 2 * time.Second, 5
+	c.wg.Go(func() {
+		_ = wait.PollUntilContextCancel(c.lifetimeCtx, delay, false /* immediate */, func(ctx context.Context) (bool, error) {
+			return c.api.DeletePod(ctx, p, graceSeconds) == nil, nil
+		}) // After a shutdown, the next server does it.
+	})
 }
 
 // Wait implements runner.Runner.

@@ -105,6 +105,19 @@ func TestOwnPodLifecycle(t *testing.T) {
 		kubetest.Must(f.t, f.Forget(f.t.Context(), f.spec.ID))
 		f.expectWrites("POST secrets", "DELETE secrets/gpupool--1-1-0", "DELETE "+ownPodPath)
 	})
+	scenario(t, "an injected sidecar outlives the command, and is killed", func(f *fixture) {
+		f.startOwnPod()
+		p := f.ownPod().Exited(0).RunningOn("n").Pod
+		p.Status.ContainerStatuses = append([]corev1.ContainerStatus{{Name: "proxy"}}, p.Status.ContainerStatuses...)
+		f.updatePod(p.DeepCopy(), false)
+		time.Sleep(time.Minute)
+		f.expectWrites("POST pods", "DELETE "+ownPodPath)
+		unittest.Equal(f.t, "while the pod has its GPU", f.pods.Status(f.spec.ID).State, runner.Running)
+		p.Status.Phase, p.Status.ContainerStatuses[0].State.Terminated = corev1.PodFailed, &corev1.ContainerStateTerminated{ExitCode: 137}
+		f.updatePod(p, true)
+		exit := f.pods.Status(f.spec.ID).Exit
+		unittest.Equal(f.t, "exit", *exit, runner.Exit{Ended: exit.Ended})
+	})
 	scenario(t, "no secret store", func(f *fixture) {
 		f.spec.Secrets = []string{"TOKEN"}
 		kubetest.Must(f.t, f.start())

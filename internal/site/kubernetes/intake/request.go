@@ -56,7 +56,7 @@ func (in *Intake) taskSpecFor(name string, w workload.Workload, size int, pods .
 		s.Class = work.Interactive
 	}
 	s.OnIdle = work.IdleAction(annotation(podinfo.AnnotationOnIdle))
-	s.Image = p.Spec.Containers[0].Image
+	s.Image = podinfo.MainContainer(p).Image
 	if s.Request.QuotaOnlyMilli > 0 && p.Spec.NodeName == "" { // A quota-only task may have no GPUs on which to measure idleness.
 		s.OnIdle = ""
 	}

@@ -30,6 +30,8 @@ type member struct {
 	podMissingSince time.Time    // zero unless the member is waiting for a replacement pod
 	lastExit        *runner.Exit // of the previous pod, if known
 
+	commandExit *runner.Exit // of one of gpupool's own pods, while its sidecars keep it alive
+
 	awaitingCreation bool      // its pod is created only once others of its gang run
 	startedAt        time.Time // when the member or its latest pod began to start
 
@@ -60,6 +62,9 @@ func deviceIDs(p *corev1.Pod) (out []string) {
 // pods that cannot start counts as ended, while an adopted one is left to its controller.
 // In the result, KilledExternally marks a disruption, and LostReason explains a failure that the exit code does not.
 func exitOf(p *corev1.Pod, adopted bool) *runner.Exit {
+	if !adopted {
+		p = podinfo.WithoutSidecars(p)
+	}
 	exit := runner.Exit{Ended: time.Now(), KilledExternally: podinfo.IsDisrupted(p) || wrapper.LacksShell(p)}
 	for _, s := range p.Status.ContainerStatuses {
 		if t := s.State.Terminated; t != nil {

@@ -50,6 +50,8 @@ type Table struct {
 
 // Callbacks are the table's callbacks. They are called with its lock held, and must not block.
 type Callbacks struct {
+	// OnlySidecarsLeft must have one of gpupool's own pods deleted, whose command has ended.
+	OnlySidecarsLeft func(*corev1.Pod)
 	TaskEnded        func(work.TaskID)                  // none of the task's members runs any more
 	NodeFault        func(p *corev1.Pod, why string)    // an adopted pod has failed because of its node
 	StartReplacement func(context.Context, runner.Spec) // a gated pod should start as the replacement of a member's failed pod
@@ -148,6 +150,8 @@ func (t *Table) updateMember(id runner.ID, p *corev1.Pod, gone bool) {
 	}
 	if adopted {
 		exit = t.updateAdoptedMember(id, m, exit, gone)
+	} else {
+		exit = t.exitAfterSidecars(m, exit, gone)
 	}
 	m.exit = exit
 	// A pod that was deleted without an exit status ends its member, unless a replacement is expected.
@@ -165,6 +169,19 @@ func (t *Table) updateMember(id runner.ID, p *corev1.Pod, gone bool) {
 		t.nodes.AssignIfUnknown(id.Owner(), inventory.Assignment{Host: p.Spec.NodeName, GPUs: deviceIDs(p)})
 	}
 	m.notify()
+}
+
+// exitAfterSidecars holds back the exit of one of gpupool's own pods until its sidecars have ended too, because
+// Kubernetes counts its GPUs as used until then.
+func (t *Table) exitAfterSidecars(m *member, exit *runner.Exit, gone bool) *runner.Exit {
+	if gone || podinfo.IsTerminal(m.pod) || !podinfo.IsTerminal(podinfo.WithoutSidecars(m.pod)) {
+		return cmp.Or(m.commandExit, exit)
+	}
+	if m.commandExit == nil {
+		m.commandExit = exit
+		t.callbacks.OnlySidecarsLeft(m.pod)
+	}
+	return nil
 }
 
 // updateAdoptedMember returns the exit of an adopted member, or nil while its pod runs or will be replaced. It notifies

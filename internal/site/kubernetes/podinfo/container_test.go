@@ -18,7 +18,7 @@ func TestInjectedSidecar(t *testing.T) {
 		p.Status = corev1.PodStatus{Phase: corev1.PodRunning, ContainerStatuses: []corev1.ContainerStatus{
 			{Name: "proxy"}, {Name: ContainerName, State: corev1.ContainerState{Terminated: ended}},
 		}}
-		if got := PhaseWithoutSidecars(&p); got != want {
+		if got := WithoutSidecars(&p).Status.Phase; got != want {
 			t.Errorf("got %s, want %s", got, want)
 		}
 	}

@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/wrapper"
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
@@ -105,7 +106,7 @@ func (rs *Recorders) recorderWithInput(id runner.ID) (*recorder, error) {
 	switch {
 	case r == nil || r.containerEnded.fired():
 		return nil, runner.ErrNotRunning
-	case !r.pod.Load().Spec.Containers[0].Stdin:
+	case !podinfo.TaskContainer(r.pod.Load()).Stdin:
 		return nil, errors.New("it has no input")
 	}
 	return r, nil

@@ -60,7 +60,7 @@ func (rs *Recorders) WrapWithPeerEnv(id runner.ID, pod *corev1.Pod, command []st
 func Exec(ctx context.Context, a *kubeapi.Client, pod *corev1.Pod, x runner.Exec) (*runner.Session, error) {
 	tty := x.Terminal != work.Terminal{}
 	executor, err := newExecutor(a, pod, "exec", &corev1.PodExecOptions{
-		Container: mainContainer(pod),
+		Container: podinfo.MainContainer(pod).Name,
 		Command:   x.Command,
 		Stdin:     true,
 		Stdout:    true,
@@ -98,7 +98,7 @@ func Exec(ctx context.Context, a *kubeapi.Client, pod *corev1.Pod, x runner.Exec
 		for _, pipe := range pipes {
 			pipe.Close() //nolint:errcheck // never fails
 		}
-		ended <- withKubectlHint(err, pod, "exec -it "+pod.Name+" -c "+mainContainer(pod)+" -- COMMAND")
+		ended <- withKubectlHint(err, pod, "exec -it "+pod.Name+" -c "+podinfo.MainContainer(pod).Name+" -- COMMAND")
 	}()
 	session.Wait = func() (runner.Exit, error) { return exitFromError(<-ended) }
 	return session, nil

@@ -45,23 +45,9 @@ func (rs *Recorders) Logs(ctx context.Context, id runner.ID, startFailure string
 	return rs.archive.Logs(ctx, id, o)
 }
 
-// mainContainer returns the container that logs and exec use: kubectl's default container if the pod names one, else
-// the first with GPUs.
-func mainContainer(p *corev1.Pod) string {
-	if name := p.Annotations["kubectl.kubernetes.io/default-container"]; name != "" {
-		return name
-	}
-	for _, k := range p.Spec.Containers {
-		if len(podinfo.GPUsIn(k.Resources.Limits)) > 0 || len(k.Resources.Claims) > 0 {
-			return k.Name
-		}
-	}
-	return p.Spec.Containers[0].Name
-}
-
 // openLog opens the kubelet's log of a pod's main container.
 func openLog(ctx context.Context, a *kubeapi.Client, p *corev1.Pod, o *corev1.PodLogOptions) (io.ReadCloser, error) {
-	o.Container = mainContainer(p)
+	o.Container = podinfo.MainContainer(p).Name
 	return a.PodRequest(http.MethodGet, p, "log").VersionedParams(o, a.Parameters).Stream(ctx)
 }
 
@@ -101,7 +87,7 @@ func logError(p *corev1.Pod, err error) error {
 		reason = "the server lacks the permission"
 	}
 	return work.Conflictf("cannot read the log of pod %s (%s); use: kubectl -n %s logs %s -c %s",
-		p.Name, reason, p.Namespace, p.Name, mainContainer(p))
+		p.Name, reason, p.Namespace, p.Name, podinfo.MainContainer(p).Name)
 }
 
 // tailOffset returns the offset of the last lines, or the last bytes, of a text. A count of 0 means

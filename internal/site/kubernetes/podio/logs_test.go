@@ -47,8 +47,8 @@ func TestLogOfAdoptedPod(t *testing.T) {
 func TestMainContainer(t *testing.T) {
 	p := kubetest.MakePod("p")
 	p.Pod.Spec.Containers = slices.Insert(p.Pod.Spec.Containers, 0, corev1.Container{Name: "proxy"})
-	unittest.Equal(t, "by its GPUs", mainContainer(p.Pod), podinfo.ContainerName)
-	unittest.Equal(t, "by annotation", mainContainer(p.Annotation("kubectl.kubernetes.io/default-container", "proxy").Pod), "proxy")
+	unittest.Equal(t, "by its GPUs", podinfo.MainContainer(p.Pod).Name, podinfo.ContainerName)
+	unittest.Equal(t, "by annotation", podinfo.MainContainer(p.Annotation("kubectl.kubernetes.io/default-container", "proxy").Pod).Name, "proxy")
 }
 
 func TestLogOfPodThatEndedUnobserved(t *testing.T) {

@@ -159,7 +159,7 @@ func (r *recorder) note(text string) {
 	if r.midLine.Load() {
 		text = "\r" + text
 	}
-	if r.pod.Load().Spec.Containers[0].TTY {
+	if podinfo.TaskContainer(r.pod.Load()).TTY {
 		text += "\r"
 	}
 	fmt.Fprintln(r.stream(true /* stderr */), text)
@@ -187,7 +187,7 @@ func (r *recorder) run(ctx context.Context) {
 	}
 	r.commandStarted.fire()
 
-	container := pod.Spec.Containers[0]
+	container := podinfo.TaskContainer(pod)
 	switch {
 	case ctx.Err() != nil || r.explainFailedStart(): // There is nothing more to record.
 	// A terminal that has ended with nothing recorded is read from the log instead.
@@ -270,7 +270,7 @@ func (r *recorder) startAndRecordCommand(ctx context.Context) (endedCleanly bool
 		}
 		if pod := r.pod.Load(); err != nil && (forbidden(err) || time.Since(since) > attachTimeout) {
 			// Give up attaching, and evict the pod so that its task runs again without the wrapper.
-			r.parent.stopWrapping(pod.Spec.Containers[0].Image)
+			r.parent.stopWrapping(podinfo.TaskContainer(pod).Image)
 			if r.out.Offset() == 0 {
 				r.note(fmt.Sprintf("cannot attach to pod %s, so the task is restarted and its log is read instead: %s", pod.Name, err))
 			}
@@ -296,7 +296,7 @@ func (r *recorder) recheckWrapperIsWaiting(ctx context.Context) bool {
 // reports whether startLine may have been delivered.
 func (r *recorder) attach(ctx context.Context, startLine string) (sent bool, err error) {
 	pod := r.pod.Load()
-	tty := pod.Spec.Containers[0].TTY
+	tty := podinfo.TaskContainer(pod).TTY
 	e, err := newExecutor(r.parent.api, pod, "attach", &corev1.PodAttachOptions{
 		Container: podinfo.ContainerName,
 		Stdin:     true,
@@ -328,7 +328,7 @@ func (r *recorder) attach(ctx context.Context, startLine string) (sent bool, err
 
 	// Throttle a foreground task to its reader's speed. This works because the runtime blocks a container's writes
 	// while its attach stream is not read.
-	r.out.SetBackpressure(r.id.Member == 0 && slices.ContainsFunc(pod.Spec.Containers[0].Env, IsForeground))
+	r.out.SetBackpressure(r.id.Member == 0 && slices.ContainsFunc(podinfo.TaskContainer(pod).Env, IsForeground))
 	defer r.out.SetBackpressure(false)
 
 	var wasSent atomic.Bool

@@ -72,7 +72,7 @@ func (rs *Recorders) Observe(id runner.ID, p *corev1.Pod, gone bool) {
 		delete(rs.pods, id)
 	}
 	if wrapper.LacksShell(p) {
-		rs.unwrapped[p.Spec.Containers[0].Image] = true
+		rs.unwrapped[podinfo.TaskContainer(p).Image] = true
 	}
 	if port, err := strconv.Atoi(p.Annotations[AnnotationPort]); err == nil {
 		rs.trackPort(id, port, ended)
