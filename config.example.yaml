@@ -167,6 +167,7 @@ podman:
 #     parallel: 0        # concurrent requests per replica; 0 = no limit
 #     tenants: [ann]     # tenants that may use it; default: all
 #     pool: default      # default: the first pool
+#     node_selector: {karpenter.sh/capacity-type: on-demand}  # on Kubernetes
 #     image: registry.example/vllm-gpupool  # container image of its engine (docs/models.md)
 #     env: [VLLM_LOGGING_LEVEL=WARNING]
 #     secrets: [HF_TOKEN]  # secrets of the tenant "models", set as environment variables

@@ -2130,6 +2130,13 @@ components:
           type:
             - string
             - "null"
+        node_selector:
+          additionalProperties:
+            type: string
+          description: "On Kubernetes: labels that the nodes of its engines must have. An autoscaler is asked for such a node"
+          type:
+            - object
+            - "null"
         parallel:
           description: "Concurrent requests for each replica; default: the engine's own limit"
           format: int64

@@ -29,6 +29,8 @@ type ModelSpec struct {
 	Volumes     []string `json:"volumes,omitempty" yaml:"volumes,omitempty" format:"no-zero" maxItems:"64" doc:"With an image: host paths to mount, SOURCE[:TARGET][:ro]"`
 	Network     string   `json:"network,omitempty" yaml:"network,omitempty" enum:"none,host,bridge" doc:"With an image: the container's network; default: podman.network"`
 
+	NodeSelector map[string]string `json:"node_selector,omitempty" yaml:"node_selector,omitempty" doc:"On Kubernetes: labels that the nodes of its engines must have. An autoscaler is asked for such a node"`
+
 	Base    string `json:"base,omitempty" yaml:"base,omitempty" maxLength:"256" doc:"For a LoRA adapter: the model whose engines load it"`
 	Adapter string `json:"adapter,omitempty" yaml:"adapter,omitempty" format:"no-zero" maxLength:"4096" doc:"For a LoRA adapter: the absolute path of its PEFT directory or GGUF file"`
 

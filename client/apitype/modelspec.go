@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"maps"
 	"reflect"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -22,7 +23,7 @@ func (s ModelSpec) CheckForm() error {
 		return fmt.Errorf("expected min_copies to be at most copies (%d), got %d", max(s.Copies, 1), s.MinCopies)
 	}
 	_, badTimeout := s.Timeouts()
-	return cmp.Or(s.checkNames(), s.checkKind(), s.checkEngine(), s.checkParams(), badTimeout)
+	return cmp.Or(s.checkNames(), s.checkKind(), s.checkEngine(), s.checkNodeSelector(), s.checkParams(), badTimeout)
 }
 
 // StaysAwake reports whether the model is pinned, or has a minimum of replicas.
@@ -79,6 +80,20 @@ func (s ModelSpec) checkEngine() error {
 	for _, volume := range s.Volumes {
 		if _, err := work.ParseVolume(volume); err != nil {
 			return err
+		}
+	}
+	return nil
+}
+
+// checkNodeSelector has the syntax of Kubernetes' labels (IsQualifiedName and IsValidLabelValue in apimachinery), so that
+// clients need not import that module.
+func (s ModelSpec) checkNodeSelector() error {
+	const dns, name = `[a-z0-9]([-a-z0-9]*[a-z0-9])?`, `[[:alnum:]]([-\w.]{0,61}[[:alnum:]])?`
+	for _, key := range slices.Sorted(maps.Keys(s.NodeSelector)) {
+		label := key + "=" + s.NodeSelector[key]
+		if !regexp.MustCompile(`^(`+dns+`(\.`+dns+`)*/)?`+name+`=(`+name+`)?$`).MatchString(label) || strings.Index(key, "/") > 253 {
+			return fmt.Errorf("expected a node label such as karpenter.sh/capacity-type=on-demand in the node selector, got %q: "+
+				"kubectl get nodes --show-labels lists them", label)
 		}
 	}
 	return nil

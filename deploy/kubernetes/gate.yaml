@@ -43,6 +43,14 @@ webhooks:
       (object.spec.template.spec.containers + object.spec.template.spec.?initContainers.orValue([])).exists(c, c.?resources.?limits.orValue({}).exists(r,
       (r in ['nvidia.com/gpu', 'nvidia.com/gpu.shared'] || r.startsWith('nvidia.com/mig-')) && string(c.resources.limits[r]) != '0')) ||
       object.spec.template.spec.?resourceClaims.orValue([]).size() > 0
+# A model worker that is being evicted comes under the PodDisruptionBudget gpupool-workers.
+- name: evictions.gpupool.dev
+  failurePolicy: Ignore # Without a server no model answers, and a drain must not fail.
+  admissionReviewVersions: [v1]
+  sideEffects: NoneOnDryRun
+  clientConfig: {service: {namespace: gpupool, name: gpupool, path: /mutate, port: 443}}
+  namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: gpupool}}
+  rules: [{apiGroups: [""], apiVersions: [v1], operations: [CREATE], resources: [pods/eviction]}]
 ---
 # Only gpupool and cluster admins may remove the scheduling gate.
 apiVersion: admissionregistration.k8s.io/v1

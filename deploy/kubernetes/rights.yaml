@@ -66,9 +66,17 @@ metadata: {name: gpupool, namespace: gpupool}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: gpupool}
 subjects: [{kind: ServiceAccount, name: gpupool, namespace: gpupool}]
 ---
-# A drain waits for a model worker, which ends once its models have moved. maxUnavailable: 0 would
+# A drain waits for a model worker, which ends once its models have moved. The server sets this
+# label only then, so that autoscalers can choose a worker's node. maxUnavailable: 0 would
 # need a controller with a replica count.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata: {name: gpupool-workers, namespace: gpupool}
-spec: {minAvailable: 1000000, unhealthyPodEvictionPolicy: AlwaysAllow, selector: {matchLabels: {gpupool.dev/worker: "true"}}}
+spec: {minAvailable: 1000000, unhealthyPodEvictionPolicy: AlwaysAllow, selector: {matchLabels: {gpupool.dev/held: "true"}}}
+---
+# kube-scheduler must not evict a model to make room for another pod. Quotas decide who gets GPUs.
+apiVersion: scheduling.k8s.io/v1
+kind: PriorityClass
+metadata: {name: gpupool-worker}
+value: 100000000
+preemptionPolicy: Never

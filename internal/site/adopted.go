@@ -42,7 +42,7 @@ type Queue interface {
 	PendingReasons(ids []work.TaskID) map[work.TaskID]string
 	// NeedsCapacity reports whether more GPUs would help a queued task. It is cheaper than a full explanation.
 	NeedsCapacity(id work.TaskID) bool
-	// QueuedWorkers returns the requests of the queued model workers.
+	// QueuedWorkers returns what each queued model worker requires of a new host.
 	QueuedWorkers() map[work.TaskID]work.Request
 	// Headroom returns the tenant of a namespace, and the thousandths of GPUs that its quota limit still allows.
 	Headroom(namespace string) (tenant string, milli int)

@@ -23,6 +23,7 @@ type modelFlags struct {
 	spec                apitype.ModelSpec
 	stopCommand, copies string
 	params, presets     []string
+	nodeLabels          []string
 	wait                bool
 }
 
@@ -36,6 +37,7 @@ func (m *modelFlags) register(f *pflag.FlagSet) {
 	f.StringVar(&s.Base, "base", "", "for a LoRA adapter: the model whose engines load it")
 	f.StringVar(&s.Adapter, "adapter", "", "for a LoRA adapter: its PEFT directory, GGUF file or Hugging Face ID")
 	f.StringVar(&s.Pool, "pool", "", "pool to run in (default: the first)")
+	f.StringSliceVar(&m.nodeLabels, "node-selector", nil, "on Kubernetes: a label that its nodes must have, KEY=VALUE")
 	f.StringVar(&s.Image, "image", "", "container image of the engine")
 	f.StringArrayVar(&s.Volumes, "volume", nil, "with --image: a host path to mount, SOURCE[:TARGET][:ro]")
 	f.StringVar(&s.Network, "network", "", "with --image: none, bridge or host (default: podman.network)")
@@ -98,6 +100,13 @@ func (m *modelFlags) parse(args []string) (apitype.ModelSpec, error) {
 	}
 	if s.TTL == "none" {
 		s.TTL = ""
+	}
+	for _, text := range m.nodeLabels {
+		key, value, ok := strings.Cut(text, "=")
+		if _, repeated := s.NodeSelector[key]; !ok || repeated {
+			return s, cmdenv.Usagef("--node-selector: expected KEY=VALUE with each key once, such as karpenter.sh/capacity-type=on-demand, got %q", text)
+		}
+		s.NodeSelector = merged(s.NodeSelector, map[string]string{key: value})
 	}
 	for _, text := range m.params {
 		key, value, ok := strings.Cut(text, "=")

@@ -17,6 +17,7 @@ import (
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 	"github.com/gpupool/gpupool/internal/cli/format"
+	"github.com/gpupool/gpupool/internal/core/work"
 )
 
 // app holds the commands of this package.
@@ -252,7 +253,7 @@ func specRows(m apitype.Model) (rows [][]string) {
 		{"Source", cmp.Or(s.Source, latestRevision(m).Spec.Source)}, {"Command", strings.Join(s.Command, " ")},
 		{"User", m.RunsAs}, {"Image", s.Image}, {"Volumes", strings.Join(s.Volumes, ", ")}, {"Directory", s.Dir}, {"Secrets", strings.Join(s.Secrets, ", ")},
 		{"Idle TTL", s.TTL}, {"Start timeout", s.StartTimeout}, {"Wait timeout", s.WaitTimeout}, {"Stall timeout", s.StallTimeout}, {"For", strings.Join(s.Tenants, ", ")},
-		{"Unloads", strings.Join(s.Unloads, ", ")},
+		{"Unloads", strings.Join(s.Unloads, ", ")}, {"Node selector", work.FormatSelector(s.NodeSelector)},
 	} {
 		if row[1] != "" {
 			rows = append(rows, row)
@@ -262,7 +263,9 @@ func specRows(m apitype.Model) (rows [][]string) {
 		rows = append(rows, []string{"Memory", line})
 	}
 	for _, warning := range fit.Warnings {
-		rows = append(rows, []string{"Warning", warning})
+		if warning != m.Reason {
+			rows = append(rows, []string{"Warning", warning})
+		}
 	}
 	return rows
 }

@@ -132,6 +132,9 @@ func (ad *admission) checkFeasible(s *work.Spec) error {
 			s.Pool, cmp.Or(strings.Join(names, ", "), "none yet"))
 	}
 	if r := p.effectiveRequest(s, s.Request); ad.cluster.HasHosts(p.Name) && !ad.cluster.Feasible(p.Name, r, false /* onlyUsable */) {
+		if s.AwaitsHost {
+			return nil
+		}
 		return ad.cluster.InfeasibleError(p.Name, r)
 	}
 	return cmp.Or(ad.checkHostShare(p, s), ad.checkLatencyReserve(p, s))

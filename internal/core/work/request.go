@@ -187,6 +187,8 @@ func describeConstraints(r Request, text string) string {
 		text = fmt.Sprintf("%d members of %s", r.MemberCount(), text)
 	}
 	switch n := len(r.Hosts); {
+	case r.NodeSelector() != nil:
+		text += " on a node with " + r.NodeSet
 	case r.NodeSet != "":
 		text += " on the nodes that its pod selects"
 	case n > 3:

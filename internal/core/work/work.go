@@ -156,6 +156,11 @@ type Spec struct {
 	User               *User         `json:"user,omitempty"`         // nil = the configured user
 	PreferHosts        []string      `json:"prefer_hosts,omitempty"` // tried first, because they have its files
 	AdoptedWorkload    string        `json:"adopted,omitempty"`      // the site's name for the task's existing pods; starting the task removes their scheduling gate
+	// AwaitsHost queues a model worker even if no present host could hold it, because one may be added or labelled.
+	AwaitsHost bool `json:"awaits_host,omitempty"`
+	// NewHostGPUMiB is the memory that each GPU of a host should have which an autoscaler adds for a model worker. It is an
+	// estimate, so it rules out no present host.
+	NewHostGPUMiB int64 `json:"new_host_gpu_mib,omitempty"`
 	// InferredGang marks adopted pods that were grouped into a gang heuristically. They start together, but each may
 	// outlive the others.
 	InferredGang bool   `json:"loose,omitempty"`

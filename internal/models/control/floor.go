@@ -199,7 +199,7 @@ func (f *floor) counts(now work.Time, d schedule.Demand) bool {
 	} else if d.Minutes <= triedMinutes && d.Class.Milli > 1000 && len(d.Workers) == 0 {
 		asked = false
 	}
-	return !d.Class.Request.NeedsNoGPU() && (d.Pinned || asked && !d.Unloaded && now < at.Add(floorMemory))
+	return !d.Class.Request.NeedsNoGPU() && !d.LacksHost() && (d.Pinned || asked && !d.Unloaded && now < at.Add(floorMemory))
 }
 
 // need is the GPUs that the plan gives the regular models. One user's burst counts as a person's requests.

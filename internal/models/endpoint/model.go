@@ -27,6 +27,7 @@ type Model struct {
 	UnreadyReason string   // why it cannot be started now, or ""
 	Unprepared    bool     // it has no command yet, so the scheduler does not know it
 	FilesOn       []string // see schedule.Model
+	Hosts         []string // likewise
 
 	TTFTLimit time.Duration // time-to-first-token SLO
 	ITLLimit  time.Duration // inter-token latency SLO
@@ -107,6 +108,8 @@ type Class struct {
 	MinGPUMiB int64 `json:"-"`
 	// BesideMiB is also set only then; see work.Request.
 	BesideMiB int64 `json:"-"`
+	// NewHostGPUMiB is also set only then; see work.Spec.
+	NewHostGPUMiB int64 `json:"-"`
 	// PreferHosts is also set only then. These have the files of a model that waits for it.
 	PreferHosts []string `json:"-"`
 	// HostMiB is also set only when submitting a worker. It is the host memory per GPU that its models can use.
@@ -140,13 +143,14 @@ func (m *Model) CanRunOnWorkersOf(owner *Model) bool {
 	if own.String() == other.String() {
 		return true
 	}
+	sameNodes := own.Request.NodeSet == other.Request.NodeSet && (m.Hosts == nil) == (owner.Hosts == nil)
 	tooFewGPUs := other.Request.GPUs < max(own.Request.GPUs, 1)
 	isUnacceptable := func(kind string) bool { return !slices.Contains(m.GPUKinds, kind) }
 	suits := !slices.ContainsFunc(owner.GPUKinds, isUnacceptable)
 	if len(own.Request.Indexes) > 0 {
 		suits = hasSlot(owner.GPUIndexes, own.Request)
 	}
-	if own.Request.Profile != "" || tooFewGPUs || !suits {
+	if own.Request.Profile != "" || tooFewGPUs || !suits || !sameNodes {
 		return false
 	}
 	// The rest of the two classes must be equal. Overwrite the fields that may differ in this copy, and compare again.
@@ -186,6 +190,7 @@ func (m *Model) schedulerModel() schedule.Model {
 		Unloads:      m.Unloads,
 		Family:       m.Family,
 		FilesOn:      m.FilesOn,
+		Hosts:        m.Hosts,
 		Memory:       m.Memory,
 		Times:        m.Memory.ExpectedTimes(),
 		PastRequests: m.PastRequests,

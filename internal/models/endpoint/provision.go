@@ -48,7 +48,7 @@ func (p controlledPool) Submit(class string) {
 	}
 	next := m.Class
 	next.Secrets = p.workerSecrets(next)
-	next.PreferHosts = m.FilesOn
+	next.PreferHosts, next.NewHostGPUMiB = m.FilesOn, p.newHostGPUMiB(class)
 	for _, t := range p.tickets { // map order is irrelevant: any will do
 		if t.worker == nil && t.Model.Class.String() == class {
 			next.PreferHosts = t.Model.FilesOn
@@ -73,6 +73,25 @@ func (p controlledPool) Submit(class string) {
 			p.lastRefusal[class] = fmt.Sprint(err)
 		})
 	}()
+}
+
+// newHostGPUMiB is the GPU memory that a class's largest model in use needs. One that is merely defined must not make
+// the next node dearer. No estimate overrules a size that the user has given.
+func (e *Endpoint) newHostGPUMiB(class string) (mib int64) {
+	if r := e.classes[class].Class.Request; !e.Autoscaled || r.GPUMemMiB > 0 {
+		return 0
+	}
+	asked := map[string]bool{}
+	for _, t := range e.tickets { // map order is irrelevant: a set
+		asked[t.Model.engineName()] = true
+	}
+	for name, m := range e.models { // map order is irrelevant: a maximum
+		// An engine that splits layers runs what does not fit on the CPU.
+		if m.Class.String() == class && !m.Memory.SplitsLayers && (asked[name] || m.StaysAwake() || e.hasEngine(name)) {
+			mib = max(mib, m.Memory.LeastDeviceMiB())
+		}
+	}
+	return mib
 }
 
 // minGPUMiB is the smallest slice for a model. No slice is that large if its size is unknown or its user's choice.

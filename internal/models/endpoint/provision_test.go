@@ -47,6 +47,16 @@ func TestRetryAfterFollowsForecast(t *testing.T) {
 	}
 }
 
+func TestNewHostIsSizedForModelsInUse(t *testing.T) {
+	used := &Model{ModelSpec: apitype.ModelSpec{Pinned: true}, Memory: cost.Model{WeightsMiB: 30 << 10}}
+	e := New(Options{Pool: fullPool{}, Scheduler: schedule.New(schedule.Config{}), Autoscaled: true})
+	class := used.Class.String()
+	e.classes, e.models = map[string]*Model{class: used}, map[string]*Model{"used": used, "defined": {Memory: cost.Model{WeightsMiB: 60 << 10}}}
+	if gib := e.newHostGPUMiB(class) >> 10; gib <= 30 || gib > 44 {
+		t.Errorf("it asks for %d GiB, want a little more than 30", gib)
+	}
+}
+
 // scriptedPool is a pool in which the test decides the outcome of each submission.
 type scriptedPool struct {
 	fullPool

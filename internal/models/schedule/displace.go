@@ -98,7 +98,7 @@ func (s *Scheduler) chooseWorkersToDrain(needy *class) (best []*worker) {
 		// Draining a worker that needy already uses gains nothing, unless the worker is restricted to certain models
 		// and so may be unable to run the unplaceable one.
 		alreadyServesClass := needy.ownsOrBorrows(w) && (w.OnlyModels == nil || !needy.hasUnplaceableModel)
-		if w.class.Pool != needy.Pool || !w.schedulable() || alreadyServesClass || !w.hasGPUFor(needy) {
+		if w.class.Pool != needy.Pool || !w.schedulable() || alreadyServesClass || !w.hasGPUFor(needy) || !needy.acceptsHost(w.Host) {
 			return true
 		}
 

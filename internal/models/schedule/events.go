@@ -67,6 +67,8 @@ type Model struct {
 	Family string
 	// FilesOn lists the hosts whose own disks have its files; nil means that all hosts have them.
 	FilesOn []string
+	// Hosts lists the hosts that may have a worker of its class; nil means any. See LacksHost.
+	Hosts []string
 
 	Memory cost.Model
 	Times  cost.Times // estimates, used until the model's own have been measured

@@ -140,7 +140,7 @@ func (s *Scheduler) replaceOutdated(old *engine) bool {
 		old.successorPlannedAt = cmp.Or(old.successorPlannedAt, s.now)
 		s.plannedStarts = append(s.plannedStarts, best)
 	case mayGetRoom || m.lastFailure != "":
-	case poolIsFull && s.lacksLayout(old):
+	case poolIsFull && (s.awaitsNode(old) || s.lacksLayout(old)):
 		c.askForSpareSlot(s.now)
 	case poolIsFull || hasEmptySlot || m.OnePerHost || old.model.OnePerHost:
 		if !old.mayGiveWay(s.now) {

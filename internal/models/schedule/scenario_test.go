@@ -156,7 +156,7 @@ func (w *world) logLedgers() {
 }
 
 // parseModel reads: NAME [gpu=GiB] [ram=GiB] [loaded=GiB] [start=] [class=] [milli=] [guest=CLASS+...] [family=] [program=]
-// [parallel=] [copies=] [min=] [disk[=RELOAD]] [pinned] [sleeps] [pauses] [unknown] [unread] [sized] [offloads] [overflows] [busy=TOKENS] [ttl=] [patience=] [external] [named] [trial] [demand=] [transfer=].
+// [parallel=] [copies=] [min=] [disk[=RELOAD]] [pinned] [sleeps] [pauses] [unknown] [unread] [sized] [offloads] [overflows] [busy=TOKENS] [ttl=] [patience=] [external] [named] [trial] [demand=] [transfer=] [hosts=HOST+...].
 // Its size is declared unless it is unknown.
 // One that is sized has a KV cache on top of gpu.
 func parseModel(words []string) truth {
@@ -170,6 +170,9 @@ func parseModel(words []string) truth {
 		Memory: cost.Model{CanSleep: m.CanSleep, DeclaredLimitMiB: m.gpuMiB, WeightsMiB: m.sleeperMiB - processMiB},
 		Times:  cost.Times{Start: cost.ColdStart, Sleep: m.transfer, Wake: m.transfer, Reload: 5 * time.Second}}
 	m.Class.Request.GPUs = max(m.Class.Milli/1000, 1)
+	if o.has("hosts") {
+		m.Hosts = strings.Split(o["hosts"], "+")
+	}
 	if o.has("files") {
 		m.FilesOn = []string{o["files"]}
 	}

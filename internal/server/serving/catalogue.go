@@ -117,6 +117,7 @@ func (s *Serving) resolveAll(all []storedModel) (models []*resolvedModel, unusab
 
 	// Second stage. Base models come first in usable, so they are sized before their adapters.
 	models = make([]*resolvedModel, len(usable))
+	hostsByClass := map[string][]string{}
 	for i, entry := range usable {
 		var base *resolvedModel
 		if entry.base != nil {
@@ -124,7 +125,7 @@ func (s *Serving) resolveAll(all []storedModel) (models []*resolvedModel, unusab
 		}
 		lora := loras[entry.partial.Name]
 		adaptersChanged := entry.lora.Rank != lora.Rank || !slices.Equal(entry.lora.All, lora.All) || entry.triesAdapters != triesAdapters[entry.partial.Name]
-		if entry.sized == nil || entry.fleet != fleet || entry.sizedBase != base || adaptersChanged {
+		if entry.sized == nil || entry.fleet != fleet || s.pool.hostsChanged(entry.sized, hostsByClass) || entry.sizedBase != base || adaptersChanged {
 			partial := *entry.partial
 			partial.triesAdapters = triesAdapters[partial.Name]
 			entry.sized, entry.triesAdapters = s.sizeForPool(partial, base, lora), partial.triesAdapters

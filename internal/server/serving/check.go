@@ -118,6 +118,9 @@ func (s *Serving) checkDefinition(p proposal, name string, withAdapters bool) er
 		}
 	}
 
+	if len(m.NodeSelector) > 0 && s.Pods == nil {
+		return work.Invalidf("model %s has a node selector, which needs Kubernetes, and this server runs on one machine: leave it out", name)
+	}
 	spec := s.pool.spec(m.Class)
 	spec.Pool = s.Loop.PoolOrFirst(spec.Pool)
 	return s.Loop.CheckFeasible(&spec)

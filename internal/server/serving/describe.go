@@ -105,6 +105,7 @@ func (s *Serving) resolve(def storedModel, base *resolvedModel) (resolved *resol
 	if err != nil {
 		return nil, err
 	}
+	task.Request.NodeSet = work.FormatSelector(def.NodeSelector)
 	resolved.user = def.User
 	resolved.ReadSecrets = s.Machine.secretEnv
 
@@ -184,6 +185,13 @@ func (s *Serving) sizeForPool(rm resolvedModel, base *resolvedModel, lora engine
 	}
 	if !s.spread(&rm) {
 		rm.chooseGPUs(s.devices(rm.Class))
+		s.askForLargerGPU(&rm)
+	}
+	rm.Hosts = s.pool.hostsFor(rm.Class)
+	if rm.stored.FromConfig && rm.Unproven && rm.Previous == nil && rm.StaysAwake() {
+		if _, err := rm.SecretEnv(); err != nil { // It would hold a GPU in vain. It is stored again once it has its secrets.
+			rm.Pinned, rm.MinCopies = false, 0
+		}
 	}
 	if rm.hasNoGPU() {
 		rm.Memory.CanSetKVSize, rm.Memory.MeasuredMiB, rm.GPUKinds = false, cost.NoGPUMiB, nil

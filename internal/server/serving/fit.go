@@ -26,8 +26,9 @@ type device struct {
 }
 
 // devices lists the devices that a worker class (a pool, image and GPU request) can be allocated, smallest first.
-func (s *Serving) devices(c endpoint.Class) (all []device) {
-	for _, m := range s.Loop.CandidateModels(c.Pool, c.Request) {
+func (o *Options) devices(c endpoint.Class) (all []device) {
+	c.Request.Hosts = o.selectedHosts(c.Request)
+	for _, m := range o.Loop.CandidateModels(c.Pool, c.Request) {
 		all = append(all, device{m.Key, m.MemoryMiB, sliceMemoryMiB(m, c.Request)})
 	}
 	slices.SortFunc(all, func(a, b device) int { return cmp.Or(cmp.Compare(a.sliceMiB, b.sliceMiB), cmp.Compare(a.name, b.name)) })
@@ -157,6 +158,9 @@ func (s *Serving) fit(rm *resolvedModel, all []*resolvedModel) *apitype.ModelFit
 		return fit
 	}
 
+	if why := s.whyNoNode(&rm.Model); why != "" {
+		fit.Warnings = append(fit.Warnings, why)
+	}
 	if rm.Unprepared {
 		fit.Summary = "Its command and size follow from its files, which are prepared in the background: gpupool models load waits for that."
 		return fit
@@ -172,8 +176,8 @@ func (s *Serving) fit(rm *resolvedModel, all []*resolvedModel) *apitype.ModelFit
 		return fit
 	}
 
-	fit.Warnings = append(rm.warnings(rm.largestDevice, rm.largestDevice.size(rm.Memory)),
-		s.coldStartWarnings(rm.Class.Pool, all)...)
+	fit.Warnings = slices.Concat(fit.Warnings, rm.warnings(rm.largestDevice, rm.largestDevice.size(rm.Memory)),
+		s.coldStartWarnings(rm.Class.Pool, all))
 	dev := cmp.Or(s.devices(rm.Class)...) // The first is the smallest, which the pool prefers.
 	if rm.spread.Count > 0 {
 		dev = rm.largestDevice

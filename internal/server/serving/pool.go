@@ -175,7 +175,8 @@ func (p *workerPool) spec(c endpoint.Class) work.Spec {
 	}
 	s.Container = containerOf(c)
 	s.Stdin = true
-	s.PreferHosts = c.PreferHosts
+	s.PreferHosts, s.NewHostGPUMiB = c.PreferHosts, c.NewHostGPUMiB
+	s.AwaitsHost = p.opts.isAutoscaled() || c.Request.NodeSet != ""
 	s.SeparateStderr = true
 	s.Labels = map[string]string{classLabel: c.String()}
 	return s
@@ -191,8 +192,12 @@ func (p *workerPool) Submit(ctx context.Context, c endpoint.Class) error {
 	spec.Request = p.opts.Loop.Leftover(c.Pool, c.Request, c.MinGPUMiB)
 	spec.Request.BesideMiB = c.BesideMiB
 	id, err := p.opts.Loop.Apply(ctx, engine.Submit{Spec: spec})
-	if err == nil {
-		p.add(id)
+	if err != nil {
+		return err
+	}
+	p.add(id)
+	if hosts := p.opts.selectedHosts(c.Request); hosts != nil { // The pool forgets a set that no task uses.
+		_, err = p.opts.Loop.Apply(ctx, engine.SetNodeSets{Sets: map[string][]string{c.Request.NodeSet: hosts}})
 	}
 	return err
 }

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/engine"
 	"github.com/gpupool/gpupool/internal/models/inspect"
 	"github.com/gpupool/gpupool/internal/models/prepare"
@@ -25,6 +26,8 @@ type Pods interface {
 	// Inspect runs inspect.Main in a worker's pod without GPUs, if possible on one of the hosts. It passes on the last line
 	// of its output whenever it looks, or else why it has not started.
 	Inspect(ctx context.Context, image string, hosts []string, input []byte, lastLine func(string)) (host string, err error)
+	// NodesWith lists the GPU nodes that have all of these labels, sorted.
+	NodesWith(labels map[string]string) []string
 	// IsShared reports whether workers on all nodes see the same files at a path.
 	IsShared(path string) bool
 	// IsCordoned reports whether a node is being emptied.
@@ -109,7 +112,7 @@ func (s *Serving) needsPreparation(def *storedModel, m *resolvedModel) bool {
 	}
 	p := def.Prepared
 	return !def.isPrepared() || p.Expired || p.Template != s.templateDigest() ||
-		def.Source != "" && p.GPUMiB == 0 && s.EngineHost(def.Pool, nil).GPUMiB > 0
+		def.Source != "" && p.GPUMiB == 0 && s.pool.largestGPUMiB(def) > 0
 }
 
 func (s *Serving) inPod(def *storedModel) bool {
@@ -179,7 +182,7 @@ func (s *Serving) runPreparation(ctx context.Context, def storedModel, p *prepar
 
 // prepare reads or downloads a model's files. It returns a result even with an error.
 func (s *Serving) prepare(ctx context.Context, def storedModel, progress func(string)) (*prepared, error) {
-	p := &prepared{For: def.inputs(), Template: s.templateDigest(), GPUMiB: s.EngineHost(def.Pool, nil).GPUMiB}
+	p := &prepared{For: def.inputs(), Template: s.templateDigest(), GPUMiB: s.pool.largestGPUMiB(&def)}
 	m, err := s.resolve(def, nil)
 	secrets, secretErr := s.Machine.secretEnv(def.Secrets)
 	if err := cmp.Or(ctx.Err(), err, secretErr); err != nil {
@@ -223,9 +226,10 @@ func (s *Serving) jobFor(def storedModel, pool string, gpuMiB int64) (job prepar
 	}
 	workers, _ := s.pool.Tasks()
 	all, _ := s.Loop.Hosts(0, math.MaxInt32)
+	selected := s.selectedHosts(work.Request{NodeSet: work.FormatSelector(def.NodeSelector)})
 	var others []string
 	for _, h := range all {
-		if h.Pool == pool && len(h.GPUs) > 0 {
+		if h.Pool == pool && len(h.GPUs) > 0 && gpuMiB > 0 && (selected == nil || slices.Contains(selected, h.Name)) {
 			job.HostGPUs, others = max(job.HostGPUs, len(h.GPUs)), append(others, h.Name)
 		}
 	}

@@ -23,7 +23,10 @@ import (
 type inProcessPods struct {
 	site.Programs
 	requests []inspect.Request
+	selected []string // by any node selector
 }
+
+func (p *inProcessPods) NodesWith(map[string]string) []string { return p.selected }
 
 func (*inProcessPods) IsShared(string) bool                   { return false }
 func (*inProcessPods) IsCordoned(string) bool                 { return false }

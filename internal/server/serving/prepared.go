@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/engine"
 	"github.com/gpupool/gpupool/internal/models/modelfile"
 	"github.com/gpupool/gpupool/internal/models/prepare"
@@ -35,6 +36,9 @@ func (def *definition) inputs() string {
 	words := slices.Concat(def.Command, def.Env, def.Volumes, []string{def.Source, def.Engine, def.GPUs, def.Image, def.Pool, def.ModelSpec.User})
 	if def.SourcePath != "" {
 		words = append(words, def.SourcePath)
+	}
+	if len(def.NodeSelector) > 0 {
+		words = append(words, work.FormatSelector(def.NodeSelector))
 	}
 	return digest(words, def.FP8)
 }

@@ -155,7 +155,7 @@ func TestEachFieldIsLiveOrChangesTheLaunch(t *testing.T) {
 	}
 	values := map[string]string{
 		"engine": `"command"`, "gpus": `"2"`, "network": `"host"`, "dir": `"/x"`, "health": `"/x"`, "volumes": `["/x"]`, "presets": `{"m":{"k":1}}`,
-		"min_copies": "1",
+		"min_copies": "1", "node_selector": `{"k":"v"}`,
 	}
 	byKind := map[reflect.Kind]string{reflect.String: `"1m"`, reflect.Slice: `["A=b"]`, reflect.Bool: "true", reflect.Int: "2", reflect.Map: `{"k":1}`}
 	// These name the model or an adapter, or reach the launch only for some engines or once they are resolved.

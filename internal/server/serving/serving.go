@@ -90,7 +90,7 @@ type Serving struct {
 
 // New returns a model gateway. Until Run is called, it only lists the models.
 func New(o Options) *Serving {
-	autoscaled := o.Remote && !o.FixedNodes
+	autoscaled := o.isAutoscaled()
 	s := &Serving{
 		Options:       o,
 		pool:          newPool(o),
@@ -145,6 +145,7 @@ func (s *Serving) Run(ctx context.Context) {
 	close(s.ready)
 
 	wg.Go(func() { s.retryConfigured(ctx) })
+	wg.Go(func() { s.pool.followSelectors(ctx, s.endpoint, s.requestSync) })
 	wg.Go(func() {
 		for {
 			select {

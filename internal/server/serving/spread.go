@@ -23,7 +23,7 @@ func (s *Serving) spread(rm *resolvedModel) bool {
 	if r.GPUs == 0 {
 		return false
 	}
-	host := s.Loop.LargestHost(s.Loop.PoolOrFirst(rm.Class.Pool))
+	host := s.Loop.LargestHost(s.Loop.PoolOrFirst(rm.Class.Pool), s.selectedHosts(rm.Class.Request))
 	if len(host.GPUs) == 0 || len(r.Models) > 0 || r.GPUMemMiB > 0 {
 		r.GPUs = max(r.GPUs, len(o.GPUs.Used))
 		return false
@@ -70,7 +70,7 @@ func (s *Serving) spread(rm *resolvedModel) bool {
 
 // checkFitsHost refuses weights that exceed the GPUs and the host memory together. Each token would read them from disk.
 func (s *Serving) checkFitsHost(rm *resolvedModel) error {
-	host := s.Loop.LargestHost(s.Loop.PoolOrFirst(rm.Class.Pool))
+	host := s.Loop.LargestHost(s.Loop.PoolOrFirst(rm.Class.Pool), s.selectedHosts(rm.Class.Request))
 	gpuMiB, hostMiB := int64(0), max(host.MemMiB, s.HostMiB)
 	for _, g := range host.GPUs {
 		gpuMiB += g.TotalMiB

@@ -43,6 +43,9 @@ func (s *Serving) Models(tenant string, includeSpec bool) []apitype.Model {
 		m.Usage = s.usage.forModel(def.Name, tenant)
 		if served := s.endpoint.Catalogue().Find(def.Name, ""); served != nil {
 			m.ContextLength = served.ContextLength
+			if m.State == string(schedule.Cold) {
+				m.Reason = cmp.Or(m.Reason, s.whyNoNode(served))
+			}
 		}
 		if visible[def.Base] {
 			m.Base = def.Base

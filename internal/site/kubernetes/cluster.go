@@ -78,6 +78,7 @@ type Cluster struct {
 	pods       *members.Table
 	binder     *podctl.Binder
 	evictor    *podctl.Evictor
+	holds      *podctl.Holds
 	owners     *workload.Owners
 	recorders  *podio.Recorders
 	exporters  *utilisation.Exporters
@@ -101,6 +102,7 @@ func newCluster(a *kubeapi.Client, o Options) *Cluster {
 	})
 	c.binder = podctl.NewBinder(a, c.nodes, o.Installation, o.Log)
 	c.evictor = podctl.NewEvictor(a, c.owners, o.Log)
+	c.holds = podctl.NewHolds(a, c.IsCordoned, o.Log)
 	c.exporters = utilisation.New(c.nodes, c.pods)
 	c.remoteJobs = multicluster.New(a, c.pods, o.Installation, o.Log)
 	return c
@@ -148,7 +150,7 @@ func (c *Cluster) StartInformers(ctx context.Context) error {
 	defer cancel()
 	inv := c.nodes
 	informers := []informer{
-		newInformer(a.RESTClient, "nodes", &corev1.Node{}, inv.UpdateNode),
+		newInformer(a.RESTClient, "nodes", &corev1.Node{}, c.updateNode),
 		newInformer(a.RESTClient, "pods", &corev1.Pod{}, c.updatePod),
 	}
 	draErr := c.checkListable(syncCtx, a.DRA, "resourceslices")
@@ -173,8 +175,14 @@ func (c *Cluster) StartInformers(ctx context.Context) error {
 		}
 	}
 	c.pods.MarkListed()
+	c.wg.Go(func() { c.holds.Run(c.lifetimeCtx) })
 	c.deleteInspections(syncCtx)
 	return nil
+}
+
+func (c *Cluster) updateNode(n *corev1.Node, gone bool) {
+	c.nodes.UpdateNode(n, gone)
+	c.holds.NodeChanged(n.Name)
 }
 
 // updatePod passes a pod's latest state to all components. The inventory comes first, so that a
@@ -184,6 +192,7 @@ func (c *Cluster) updatePod(p *corev1.Pod, gone bool) {
 	if id, ours := c.pods.MemberIDOf(p); ours {
 		o = id.Owner()
 		c.recorders.Observe(id, p, gone)
+		c.holds.Observe(p, gone)
 	}
 	c.nodes.UpdatePod(p, o, gone)
 	c.pods.Observe(p, gone)

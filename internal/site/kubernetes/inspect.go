@@ -108,8 +108,12 @@ func (c *Cluster) whyPending(ctx context.Context, p *corev1.Pod) (why string, ho
 			last = e
 		}
 	}
+	patience := c.opts.StartTimeout
+	if last.Reason == "FailedMount" && strings.HasSuffix(last.Message, `" not found`) && !strings.Contains(last.Message, p.Name) {
+		patience /= 20 // A Secret or ConfigMap of the template is missing, which no wait will change.
+	}
 	return cmp.Or(podinfo.SchedulingFailure(p).Message, last.Message),
-		last.Type == corev1.EventTypeWarning && time.Since(p.CreationTimestamp.Time) > c.opts.StartTimeout
+		last.Type == corev1.EventTypeWarning && time.Since(p.CreationTimestamp.Time) > patience
 }
 
 // deleteInspections deletes the pods that an earlier server has left. Their downloads are resumed.
@@ -120,6 +124,9 @@ func (c *Cluster) deleteInspections(ctx context.Context) {
 		_ = c.api.DeletePod(ctx, &p, 1)
 	}
 }
+
+// NodesWith lists the GPU nodes that have all of these labels, sorted.
+func (c *Cluster) NodesWith(labels map[string]string) []string { return c.nodes.NodesWith(labels) }
 
 // IsShared reports whether a path is on a volume of the pod template that is neither a node's nor a pod's own.
 func (c *Cluster) IsShared(path string) bool {

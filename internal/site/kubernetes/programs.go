@@ -102,15 +102,15 @@ func (c *Cluster) createAndStartPod(ctx context.Context, s runner.Spec, secret m
 // chosen node.
 func (c *Cluster) createPod(ctx context.Context, s runner.Spec, secret map[string][]byte) (pod *corev1.Pod, err error) {
 	want := c.podFor(s)
-	if c.isWorker(s) {
-		want.Labels[podinfo.LabelWorker] = "true"
-	}
 	ownImage := c.isWorker(s) && !c.usesHostFS(s)
 	if ownImage {
 		if err := c.applyWorker(ctx, want); err != nil {
 			return nil, err
 		}
-		c.reserveWorkerMemory(want, s)
+	}
+	if c.isWorker(s) {
+		c.deletePlaceholder(ctx, s.ID)
+		c.scheduleWorker(want, s)
 	}
 	if c.recorders.Wraps(want.Spec.Containers[0].Image) { // The wrapper delays the command until the server attaches.
 		wrapper.Wrap(want, s)
@@ -131,7 +131,8 @@ func (c *Cluster) createPod(ctx context.Context, s runner.Spec, secret map[strin
 	return pod, nil
 }
 
-// submitPod creates a pod. If Pod Security admission rejects it, it may try again without root.
+// submitPod creates a pod. If Pod Security admission rejects it, it may try again without root. It does
+// without the PriorityClass that the manifests of earlier releases lack.
 func (c *Cluster) submitPod(ctx context.Context, want *corev1.Pod, mayRestrict bool) (pod *corev1.Pod, err error) {
 	err = kubeapi.Retry(ctx, func() error {
 		pod, err = c.api.CreatePod(ctx, want)
@@ -139,6 +140,11 @@ func (c *Cluster) submitPod(ctx context.Context, want *corev1.Pod, mayRestrict b
 	})
 	if err == nil {
 		return pod, nil
+	}
+	if want.Spec.PriorityClassName == workerPriorityClass && strings.Contains(err.Error(), "no PriorityClass with name") {
+		c.opts.Log.Warn("a model worker has no priority, so other pods may preempt it: apply rights.yaml", "err", err)
+		want.Spec.PriorityClassName = ""
+		return c.submitPod(ctx, want, mayRestrict)
 	}
 	if mayRestrict && strings.Contains(err.Error(), "violates PodSecurity") { // That error has no reason of its own.
 		restrict(want)

@@ -168,6 +168,8 @@ func TestOwnPodSpec(t *testing.T) {
 		unittest.Equal(f.t, "command", p.Spec.Containers[0].Command, []string{"/copy"})
 		unittest.Equal(f.t, "account", p.Spec.ServiceAccountName, "models")
 		unittest.Equal(f.t, "memory", p.Spec.Containers[0].Resources.Requests.Memory().String(), "6Gi")
+		unittest.Equal(f.t, "has a CPU request", p.Spec.Containers[0].Resources.Requests.Cpu().Sign(), 1)
+		unittest.Equal(f.t, "priority", p.Spec.PriorityClassName, workerPriorityClass)
 
 		f.updatePod(kubetest.PodBuilder{Pod: p}.RunningOn("n").Pod, false)
 		_, err := f.Dial(f.t.Context(), f.spec.ID, 8000)

@@ -13,12 +13,14 @@ import (
 	"path"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/goccy/go-yaml"
 	corev1 "k8s.io/api/core/v1"
 	"k8s.io/apimachinery/pkg/labels"
 
+	"github.com/gpupool/gpupool/internal/site/kubernetes/intake"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/relay"
 	"github.com/gpupool/gpupool/internal/site/runner"
@@ -69,7 +71,7 @@ func ReadPodTemplate(file string) (*corev1.Pod, error) {
 	}
 	if err == nil && (p.Spec.NodeName != "" || p.Spec.NodeSelector != nil || p.Spec.Affinity != nil || podinfo.GPUsOf(&p) != nil) {
 		err = errors.New("gpupool chooses a worker's node and GPUs: " +
-			"remove nodeName, nodeSelector, affinity and GPU limits, and give the model a pool")
+			"remove nodeName, nodeSelector, affinity and GPU limits, and give the model a node_selector")
 	}
 	if err != nil {
 		return nil, fmt.Errorf("kubernetes.pod_template: expected a pod's metadata and spec in %s: %w", file, err)
@@ -112,17 +114,45 @@ func (c *Cluster) applyWorker(ctx context.Context, p *corev1.Pod) error {
 	return nil
 }
 
-// reserveWorkerMemory gives a worker's pod that specifies no memory what the task's variable GPUPOOL_HOST_MIB_PER_GPU asks for.
-func (c *Cluster) reserveWorkerMemory(p *corev1.Pod, s runner.Spec) {
-	if r := &p.Spec.Containers[0].Resources; r.Limits.Memory().IsZero() && r.Requests.Memory().IsZero() {
+// workerPriorityClass is in rights.yaml.
+const workerPriorityClass = "gpupool-worker"
+
+// scheduleWorker gives a worker's pod its node, and the priority, CPU and memory that its template does not specify. The
+// memory follows from the task's variable GPUPOOL_HOST_MIB_PER_GPU.
+func (c *Cluster) scheduleWorker(p *corev1.Pod, s runner.Spec) {
+	p.Labels[podinfo.LabelWorker] = "true"
+	// Otherwise cluster-autoscaler keeps the node of a pod that has no built-in controller, or has an emptyDir.
+	p.Annotations = labels.Merge(labels.Set{"cluster-autoscaler.kubernetes.io/safe-to-evict": "true"}, p.Annotations)
+	p.Spec.PriorityClassName = cmp.Or(p.Spec.PriorityClassName, workerPriorityClass)
+	p.Spec.NodeSelector = s.NodeSelector
+	c.nodes.PlaceWorker(p, s.Host)
+	if c.usesHostFS(s) { // It shares the node's CPUs and memory with users' tasks, as on one machine.
+		return
+	}
+	r := &podinfo.TaskContainer(p).Resources
+	if r.Limits.Cpu().IsZero() {
+		c.nodes.ReserveCPU(r, s.Host)
+	}
+	if r.Limits.Memory().IsZero() && r.Requests.Memory().IsZero() {
 		var mibPerGPU int64
 		for _, entry := range s.Env {
 			fmt.Sscanf(entry, runner.HostMiBPerGPUEnvPrefix+"%d", &mibPerGPU) //nolint:errcheck // other entries do not match
 		}
 		c.nodes.ReserveMemory(r, s.Host, mibPerGPU)
 	}
-	// Whatever the pod requests beyond its task's budget is subtracted from the node's capacity.
+	// The memory that the pod requests beyond its task's budget is subtracted from the node's capacity.
 	c.nodes.SetCPUAndMemoryBudget(s.ID.Owner(), s)
+}
+
+// deletePlaceholder is called before a worker takes its GPUs. An autoscaler that saw both pods would add another node.
+func (c *Cluster) deletePlaceholder(ctx context.Context, id runner.ID) {
+	// The intake deletes it within seconds in any case, so errors are ignored.
+	all, _ := c.api.ListPods(ctx, c.opts.Namespace, podinfo.LabelPlaceholder+"="+c.opts.Installation)
+	for _, p := range all {
+		if strings.HasPrefix(p.Name, podinfo.PlaceholderPrefix+intake.WorkerUIDPrefix(id.TaskID())) {
+			_ = c.api.DeletePod(ctx, &p, 0)
+		}
+	}
 }
 
 // restrict makes a pod meet the restricted Pod Security Standard. It is not the default, because volumes and images that

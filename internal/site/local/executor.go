@@ -240,6 +240,7 @@ func specOf(req work.Command) runner.Spec {
 		AdoptedWorkload:    req.Spec.AdoptedWorkload,
 		ShellEnvName:       req.Spec.ShellEnvName,
 		Devices:            req.Devices,
+		NodeSelector:       req.Spec.Request.NodeSelector(),
 		KeepGPUOrder:       len(req.Spec.Request.Indexes) > 0,
 		Members:            req.Spec.Request.MemberCount(),
 		CPUMilli:           req.Spec.Request.CPUMilli,

@@ -92,6 +92,8 @@ type Spec struct {
 	SignalLeaderOnly bool `json:"leader,omitempty"`     // send the stop signal only to the first process
 	SignalAll        bool `json:"signal_all,omitempty"` // send it to all processes at once, instead of to its handlers first
 
+	NodeSelector map[string]string `json:"node_selector,omitempty"` // labels that its Kubernetes node must have
+
 	Gang Gang `json:"gang,omitzero"` // see WithGangEnv
 
 	Scripts []work.Script `json:"scripts,omitempty"` // digests at submission, to warn about later changes

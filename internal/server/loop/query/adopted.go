@@ -137,14 +137,16 @@ func (r Reader) NeedsCapacity(id work.TaskID) bool {
 	return slices.Contains(capacityCodes, r.whyQueued(id).Code)
 }
 
-// QueuedWorkers returns the requests of the queued model workers.
+// QueuedWorkers returns what each queued model worker requires of a new host.
 func (r Reader) QueuedWorkers() map[work.TaskID]work.Request {
 	st := r.lock()
 	defer st.Unlock()
 	all := map[work.TaskID]work.Request{}
 	for _, t := range st.Tasks() {
 		if t.IsQueued() && t.IsModelWorker() {
-			all[t.ID] = t.Spec.Request
+			request := t.Spec.Request
+			request.GPUMemMiB = max(request.GPUMemMiB, t.Spec.NewHostGPUMiB)
+			all[t.ID] = request
 		}
 	}
 	return all

@@ -2,9 +2,11 @@ package query
 
 import (
 	"fmt"
+	"slices"
 
 	"github.com/gpupool/gpupool/internal/core/engine"
 	"github.com/gpupool/gpupool/internal/core/gpu"
+	"github.com/gpupool/gpupool/internal/core/placement"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/sizing"
 	"github.com/gpupool/gpupool/internal/site"
@@ -31,12 +33,17 @@ func (r Reader) Capacity(pool string) (gpuMilli int, cpuMilli, memMiB int64) {
 	return st.Cluster().Capacity(pool)
 }
 
-// CandidateModels lists the GPU models of a pool that can satisfy a request.
+// CandidateModels lists the GPU models of a pool that can satisfy a request, on the hosts that it names.
 func (r Reader) CandidateModels(pool string, request work.Request) (models []gpu.Model) {
 	st := r.lock()
 	defer st.Unlock()
 	for _, n := range st.Cluster().CandidateModels(pool, request) {
-		models = append(models, st.Cluster().Models()[n].Model)
+		onNamedHost := func(h *placement.Host) bool {
+			return slices.Contains(request.Hosts, h.Info.Name) && slices.ContainsFunc(h.GPUs, func(g int) bool { return st.Cluster().ModelOf(g) == n })
+		}
+		if request.Hosts == nil || slices.ContainsFunc(st.Cluster().Hosts, onNamedHost) {
+			models = append(models, st.Cluster().Models()[n].Model)
+		}
 	}
 	return models
 }
@@ -49,7 +56,7 @@ func (r Reader) FleetFingerprint() (fingerprint string) {
 	for _, p := range st.Pools() {
 		// List the models that can provide a whole GPU, and those that can provide a fraction of one.
 		fingerprint += fmt.Sprint(p.Name, st.Cluster().CandidateModels(p.Name, work.Request{GPUs: 1}),
-			st.Cluster().CandidateModels(p.Name, work.Request{Milli: 1}), largestHost(st.Engine, p.Name))
+			st.Cluster().CandidateModels(p.Name, work.Request{Milli: 1}), largestHost(st.Engine, p.Name, nil))
 	}
 	return fingerprint
 }
@@ -131,17 +138,17 @@ type ModelHost struct {
 	Alone  bool // its pool has no other host with GPUs
 }
 
-// LargestHost returns the host of a pool that has the most GPU memory.
-func (r Reader) LargestHost(pool string) ModelHost {
+// LargestHost returns the host of a pool that has the most GPU memory. Unless among is nil, only those hosts count.
+func (r Reader) LargestHost(pool string, among []string) ModelHost {
 	st := r.lock()
 	defer st.Unlock()
-	return largestHost(st.Engine, pool)
+	return largestHost(st.Engine, pool, among)
 }
 
-func largestHost(e *engine.Engine, pool string) (best ModelHost) {
+func largestHost(e *engine.Engine, pool string, among []string) (best ModelHost) {
 	hosts, most := 0, int64(0)
 	for _, h := range e.Cluster().Hosts {
-		if h.Pool != pool || len(h.GPUs) == 0 {
+		if h.Pool != pool || len(h.GPUs) == 0 || among != nil && !slices.Contains(among, h.Info.Name) {
 			continue
 		}
 		hosts++

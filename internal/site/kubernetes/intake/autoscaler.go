@@ -3,6 +3,7 @@ package intake
 import (
 	"cmp"
 	"context"
+	"crypto/sha256"
 	"fmt"
 	"maps"
 	"math"
@@ -104,13 +105,17 @@ func (in *Intake) queuedGangs() (all []queuedGang) {
 	return all
 }
 
+// WorkerUIDPrefix begins the UID of the pod that stands in for a queued model worker.
+func WorkerUIDPrefix(id work.TaskID) string { return fmt.Sprint("worker-", id, "-") }
+
 // queuedWorkers stands in a pod for each queued model worker, which has none until it is placed.
 func (in *Intake) queuedWorkers() (all []queuedGang) {
 	requests := in.q.QueuedWorkers()
 	for _, id := range slices.Sorted(maps.Keys(requests)) {
 		p := cmp.Or(in.WorkerTemplate, &corev1.Pod{}).DeepCopy()
-		p.Namespace, p.UID = in.Namespace, types.UID(fmt.Sprint("worker-", id))
 		in.Nodes.Require(p, requests[id])
+		// A placeholder cannot be changed, so it gets a new name when an instance type has proved too small.
+		p.Namespace, p.UID = in.Namespace, types.UID(fmt.Sprintf("%s%.3x", WorkerUIDPrefix(id), sha256.Sum256([]byte(p.Spec.Affinity.String()))))
 		all = append(all, queuedGang{&group{}, id, []*corev1.Pod{p}, work.ModelsTenant})
 	}
 	return all

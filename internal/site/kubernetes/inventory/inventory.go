@@ -31,6 +31,7 @@ type Inventory struct {
 
 	mu                sync.Mutex
 	byName            map[string]*node
+	instanceTypes     map[string]gpu.Model   // the whole GPUs of each type that has had a node
 	migNodes          int                    // nodes with MIG instances
 	generation        int                    // counts the changes that can make other nodes eligible for a pod
 	eligible          map[string]Eligibility // a cache, cleared by each such change
@@ -54,6 +55,7 @@ func New(namespace string, tolerate []string, gpupoolChoosesDevices bool) *Inven
 		tolerate:              tolerate,
 		gpupoolChoosesDevices: gpupoolChoosesDevices,
 		byName:                map[string]*node{},
+		instanceTypes:         map[string]gpu.Model{},
 		draPools:              map[string]*draPool{},
 		allocated:             map[string]map[string]*allocation{},
 		boundPods:             map[string]map[types.UID]boundPod{},
@@ -145,6 +147,7 @@ func (inv *Inventory) setNode(n *corev1.Node, gone bool) {
 			p.addTo(updated)
 		}
 		inv.byName[n.Name] = updated
+		inv.learnInstanceType(updated)
 	}
 	if old.hasMIG {
 		inv.migNodes--

@@ -7,7 +7,6 @@ import (
 	"strings"
 
 	corev1 "k8s.io/api/core/v1"
-	"k8s.io/apimachinery/pkg/api/resource"
 	"k8s.io/apimachinery/pkg/types"
 
 	"github.com/gpupool/gpupool/internal/core/work"
@@ -82,12 +81,12 @@ func (inv *Inventory) UpdatePod(p *corev1.Pod, o work.Owner, gone bool) {
 	if isMember {
 		inv.lowestPriority = min(inv.lowestPriority, bound.priority)
 	}
+	usesNothing := bound.HostRequests == (podinfo.HostRequests{}) && bound.gpus == nil && bound.otherRequests == nil
 	if !isMember && p.Spec.Priority != nil && *p.Spec.Priority < 0 {
 		// kube-scheduler preempts such a pod for any ordinary one, so its CPU and memory count as free.
 		bound.HostRequests = podinfo.HostRequests{}
 	}
 
-	usesNothing := bound.HostRequests == (podinfo.HostRequests{}) && bound.gpus == nil && bound.otherRequests == nil
 	if gone || podinfo.IsTerminal(p) || usesNothing {
 		delete(inv.boundPods[node], p.UID)
 		if len(inv.boundPods[node]) == 0 {
@@ -117,9 +116,9 @@ func (inv *Inventory) freeCPUAndMemory(n *node) (free, capacity podinfo.HostRequ
 			continue
 		}
 		if assignment.budget != nil { // Count no more than the engine allocated (the budget), even if the pod requests more.
-			bound.HostRequests = podinfo.HostRequests{
-				CPUMilli:    min(bound.CPUMilli, assignment.budget.CPUMilli),
-				MemoryBytes: min(bound.MemoryBytes, assignment.budget.MemoryBytes),
+			bound.MemoryBytes = min(bound.MemoryBytes, assignment.budget.MemoryBytes)
+			if !podinfo.IsWorker(bound.pod) { // A job that may take a worker's GPUs must not be rejected for lack of its CPUs.
+				bound.CPUMilli = min(bound.CPUMilli, assignment.budget.CPUMilli)
 			}
 		}
 		leased.CPUMilli += bound.CPUMilli
@@ -129,32 +128,57 @@ func (inv *Inventory) freeCPUAndMemory(n *node) (free, capacity podinfo.HostRequ
 		podinfo.HostRequests{CPUMilli: max(0, free.CPUMilli+leased.CPUMilli), MemoryBytes: max(0, free.MemoryBytes+leased.MemoryBytes)}
 }
 
-// workerMemoryPercent scales the memory request of a model worker (a pod that runs inference engines). A worker with
-// 2 of a node's 8 GPUs requests 75 % of a quarter of the node's memory. The rest is left for DaemonSets.
-const workerMemoryPercent = 75
+// workerSharePercent scales the requests of a model worker (a pod that runs inference engines). A worker with 2 of a
+// node's 8 GPUs requests 75 % of a quarter of the node's memory and CPUs. The rest is left for DaemonSets.
+const workerSharePercent = 75
 
 // ReserveMemory sizes a worker's host memory, which holds the weights of sleeping models. The limit is the most that
-// those models can use, capped by the node's memory. The request is only the worker's share, capped by the free memory,
-// so that the node's other GPUs stay usable. The model scheduler stops sleeping inference engines when other pods need
-// the rest.
+// those models can use, capped by the node's memory. The request is only the worker's share, so that the node's other
+// GPUs stay usable. The model scheduler stops sleeping inference engines when other pods need the rest.
 func (inv *Inventory) ReserveMemory(r *corev1.ResourceRequirements, host string, mibPerGPU int64) {
-	// milli is the size of the worker in thousandths of a GPU. Without a GPU limit, it counts as one GPU.
-	milli := int64(cmp.Or(inv.QuotaFor(podinfo.GPUsIn(r.Limits)), 1000))
+	share, free := inv.workerShare(r, host)
+	if shareMiB := share.MemoryBytes / podinfo.MiB; shareMiB > 0 {
+		nodeMiB := inv.Node(host).Status.Allocatable.Memory().Value() / podinfo.MiB
+		maps.Copy(r.Limits, podinfo.Quantities(0, min(max(shareMiB, mibPerGPU*inv.workerMilli(r)/1000), nodeMiB)))
+		// Without a request, Kubernetes would take the limit for it. An injected sidecar needs some memory too.
+		addRequests(r, podinfo.Quantities(0, max(min(shareMiB, free.MemoryBytes/podinfo.MiB*9/10), 1)))
+	}
+}
+
+// ReserveCPU requests a worker's share of its node's CPUs, without which its engines would have the least weight beside a
+// training job. It leaves half of what is free to sidecars and to the pods of the other GPUs.
+func (inv *Inventory) ReserveCPU(r *corev1.ResourceRequirements, host string) {
+	share, free := inv.workerShare(r, host)
+	addRequests(r, podinfo.Quantities(min(share.CPUMilli, free.CPUMilli/2), 0))
+}
+
+func addRequests(r *corev1.ResourceRequirements, requests corev1.ResourceList) {
+	maps.Copy(requests, r.Requests) // An existing request takes precedence.
+	r.Requests = requests
+}
+
+// workerMilli is the size of a worker in thousandths of a GPU. Without a GPU limit, it counts as one GPU.
+func (inv *Inventory) workerMilli(r *corev1.ResourceRequirements) int64 {
+	return int64(cmp.Or(inv.QuotaFor(podinfo.GPUsIn(r.Limits)), 1000))
+}
+
+// workerShare returns a worker's share of a node, and what no pod has requested there. Pods of negative priority count,
+// because a worker preempts none.
+func (inv *Inventory) workerShare(r *corev1.ResourceRequirements, host string) (share, free podinfo.HostRequests) {
+	milli := inv.workerMilli(r)
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
 	n := inv.byName[host]
 	if n == nil || !n.hasGPUs() {
-		return
+		return share, free
 	}
-	nodeMiB := n.Status.Allocatable.Memory().Value() / podinfo.MiB
-	share := nodeMiB * milli / 1000 / int64(len(n.host.GPUs)) * workerMemoryPercent / 100
-	free, _ := inv.freeCPUAndMemory(n)
-	if share > 0 {
-		limitMiB := min(max(share, mibPerGPU*milli/1000), nodeMiB)
-		r.Limits[corev1.ResourceMemory] = *resource.NewQuantity(limitMiB*podinfo.MiB, resource.BinarySI)
-		requestMiB := min(share, free.MemoryBytes/podinfo.MiB)
-		requests := corev1.ResourceList{corev1.ResourceMemory: *resource.NewQuantity(requestMiB*podinfo.MiB, resource.BinarySI)}
-		maps.Copy(requests, r.Requests) // An existing memory request takes precedence.
-		r.Requests = requests
+	free = podinfo.HostRequests{CPUMilli: n.Status.Allocatable.Cpu().MilliValue(), MemoryBytes: n.Status.Allocatable.Memory().Value()}
+	shareOf := func(all int64) int64 { return all * milli / 1000 / int64(len(n.host.GPUs)) * workerSharePercent / 100 }
+	share = podinfo.HostRequests{CPUMilli: shareOf(free.CPUMilli), MemoryBytes: shareOf(free.MemoryBytes)}
+	for _, bound := range inv.boundPods[host] { // map order is irrelevant: sums
+		used := podinfo.HostRequestsOf(bound.pod)
+		free.CPUMilli -= used.CPUMilli
+		free.MemoryBytes -= used.MemoryBytes
 	}
+	return share, free
 }

@@ -1,14 +1,11 @@
 package inventory
 
 import (
-	"slices"
-
 	corev1 "k8s.io/api/core/v1"
 	apiresource "k8s.io/apimachinery/pkg/api/resource"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/component-helpers/resource"
 
-	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
 )
 
@@ -50,28 +47,5 @@ func (inv *Inventory) PlaceholderFor(p *corev1.Pod, installation string) *corev1
 				},
 			}},
 		},
-	}
-}
-
-// Require adds a task's request to a pod. It rules out the instance types whose GPUs the task does not accept, because an
-// autoscaler adds nothing for a pod that would fit there.
-func (inv *Inventory) Require(p *corev1.Pod, r work.Request) {
-	gpus := podinfo.GPUCounts{podinfo.ResourceGPU: r.WholeGPUs().GPUs}
-	if r.Profile != "" {
-		gpus = podinfo.GPUCounts{podinfo.ResourceOf(r.Profile): 1}
-	}
-	p.Spec.Containers = append(p.Spec.Containers, corev1.Container{Resources: corev1.ResourceRequirements{Limits: gpus.AddedTo(nil)}})
-	unfit := corev1.NodeSelectorRequirement{Key: corev1.LabelInstanceTypeStable, Operator: corev1.NodeSelectorOpNotIn}
-	inv.mu.Lock()
-	defer inv.mu.Unlock()
-	for _, n := range inv.byName { // map order is irrelevant: the values are a set
-		if kind := n.Labels[unfit.Key]; kind != "" && len(r.Models) > 0 && n.hasGPUs() &&
-			!slices.Contains(r.Models, n.host.GPUs[0].Model) && !slices.Contains(unfit.Values, kind) {
-			unfit.Values = append(unfit.Values, kind)
-		}
-	}
-	if unfit.Values != nil {
-		p.Spec.Affinity = podinfo.AffinityTo("")
-		podinfo.RequiredNodeAffinity(p).NodeSelectorTerms[0] = corev1.NodeSelectorTerm{MatchExpressions: []corev1.NodeSelectorRequirement{unfit}}
 	}
 }

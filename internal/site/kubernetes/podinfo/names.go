@@ -19,7 +19,7 @@ const (
 // Labels and annotations that gpupool sets.
 const (
 	LabelManaged         = "gpupool.dev/managed"  // also the key of the taint that reserves nodes for gpupool
-	LabelWorker          = "gpupool.dev/worker"   // a model worker, which the PodDisruptionBudget gpupool-workers selects
+	LabelWorker          = "gpupool.dev/worker"   // a model worker
 	LabelPrepares        = "gpupool.dev/prepares" // the pod prepares a model's files; its value is the installation
 	LabelEnded           = "gpupool.dev/over"     // the pod's exit is recorded, and it is kept only for its logs
 	AnnotationMemberID   = "gpupool.dev/program"  // the task member that the pod runs: INSTALLATION/TASK.EPOCH.MEMBER[.PROGRAM]
@@ -27,6 +27,12 @@ const (
 	AnnotationAdopted    = "gpupool.dev/adopted"  // on a pod that another controller created: its task's work.Spec.AdoptedWorkload
 	AnnotationSharedHome = "gpupool.dev/home"     // the pod runs in its node's file system (kubernetes.shared_home)
 	AnnotationSecrets    = "gpupool.dev/secrets"  //nolint:gosec // This is no credential. It marks a pod that reads variables from a Secret with the pod's name.
+)
+
+// The marks of a model worker that someone wants to evict.
+const (
+	LabelHeld        = "gpupool.dev/held"    // the PodDisruptionBudget gpupool-workers selects it
+	AnnotationHeldAt = "gpupool.dev/held-at" // when its eviction was last tried, in RFC 3339
 )
 
 // LabelProduct is where GPU feature discovery names a node's GPUs.

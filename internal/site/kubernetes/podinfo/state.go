@@ -14,6 +14,11 @@ import (
 // annotated with the numbers of their GPUs.
 func IsPinned(p *corev1.Pod) bool { return p.Annotations[AnnotationGPUNumbers] != "" }
 
+// IsWorker reports whether a task's pod is a model worker. A tenant's pod may have the label, but is adopted.
+func IsWorker(p *corev1.Pod) bool {
+	return p.Labels[LabelWorker] != "" && p.Annotations[AnnotationAdopted] == ""
+}
+
 func usesKubeScheduler(p *corev1.Pod) bool {
 	return p.Spec.SchedulerName == "" || p.Spec.SchedulerName == corev1.DefaultSchedulerName
 }

@@ -7,6 +7,7 @@ import (
 	"net/http"
 
 	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 )
 
 // maxReviewBytes is above the API server's own limit of 3 MiB for an object.
@@ -25,23 +26,28 @@ type reviewRequest struct {
 	Kind struct {
 		Kind string `json:"kind"`
 	} `json:"kind"`
+	Name   string          `json:"name"`
+	DryRun bool            `json:"dryRun"`
 	Object json.RawMessage `json:"object"`
 }
 
 type reviewResponse struct {
-	UID       string `json:"uid"`
-	Allowed   bool   `json:"allowed"`
-	PatchType string `json:"patchType"`
-	Patch     []byte `json:"patch"`
+	UID       string         `json:"uid"`
+	Allowed   bool           `json:"allowed"`
+	PatchType string         `json:"patchType,omitempty"`
+	Patch     []byte         `json:"patch,omitempty"`
+	Status    *metav1.Status `json:"status,omitempty"`
 }
 
-// handleReview answers one AdmissionReview. It has no side effects, so callers are not
-// authenticated. After an error the API server applies the webhook's failurePolicy.
+// handleReview answers one AdmissionReview. Its only side effect is to protect a worker for a minute, so callers are
+// not authenticated. After an error the API server applies the webhook's failurePolicy.
 func (s *Server) handleReview(w http.ResponseWriter, r *http.Request) {
 	var in review
 	err := json.NewDecoder(http.MaxBytesReader(w, r.Body, maxReviewBytes)).Decode(&in)
 	var response *reviewResponse
-	if err == nil {
+	if err == nil && in.Request != nil && in.Request.Kind.Kind == "Eviction" {
+		response = s.holdWorker(r.Context(), in.Request)
+	} else if err == nil {
 		response, err = respond(in.Request, s.serviceAccountAnnotations())
 	}
 	if err != nil {

@@ -1,7 +1,7 @@
 // Package webhook is the mutating admission webhook that gates GPU pods in clusters without
 // MutatingAdmissionPolicy (docs/adr/023-webhook.md). It manages its own certificates.
 //
-// Every replica serves it. A review needs no API call and no lock, and nothing here grows with the
+// Every replica serves it. Only an eviction's review needs API calls, and nothing here grows with the
 // cluster: a replica watches one object and reads two more every few seconds.
 package webhook
 

@@ -1,0 +1,27 @@
+package schedule
+
+import (
+	"slices"
+)
+
+// On Kubernetes, a model may be confined to some nodes, and an autoscaler may be about to add one.
+
+// LacksHost reports whether no present host could run the model, even if it were empty.
+func (m *Model) LacksHost() bool { return m.Hosts != nil && len(m.Hosts) == 0 }
+
+// acceptsHost reports whether the class could use GPUs that come free on a host. Its models agree on that.
+func (c *class) acceptsHost(host string) bool {
+	return len(c.models) == 0 || c.models[0].Hosts == nil || slices.Contains(c.models[0].Hosts, host)
+}
+
+// awaitsNode reports whether an outdated engine must keep serving although the pool has no GPU for its successor. That is
+// so if its own GPUs would be of no use to that, or while an autoscaler may be replacing its node.
+func (s *planner) awaitsNode(old *engine) bool {
+	m := old.model.current
+	if !m.class.acceptsHost(old.worker.Host) && !slices.ContainsFunc(s.workers, m.class.ownsOrBorrows) {
+		m.waitsUntil = s.now
+		m.waitsFor = "it needs " + m.class.Request.String() + ", which no node has free: wait for an autoscaler, add a node, or undo the change"
+		return true
+	}
+	return old.worker.evacuating && !s.cfg.KeepWarm && s.now < m.class.awaitingGPUsSince.Add(newNodePatience)
+}
