@@ -80,7 +80,7 @@ func TestUpstreamKarpenter(t *testing.T) {
 	c := newCluster(t, 0)
 	c.Ready(c.ctx)
 	c.manageNamespace("research")
-	c.startKarpenter()
+	c.startKarpenter(".")
 	expect := func(what string, pods, nodes int) {
 		c.until(what, func() bool {
 			run, _ := c.countPods("research")
@@ -108,7 +108,7 @@ func TestUpstreamKarpenterForModels(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 0)
 	c.Ready(c.ctx)
-	c.startKarpenter()
+	c.startKarpenter(".")
 	expect := func(what string, n int) {
 		holds := func() bool {
 			run, _ := c.countPods("gpupool")
@@ -130,8 +130,9 @@ func TestUpstreamKarpenterForModels(t *testing.T) {
 	expect("it is unloaded", 0)
 }
 
-func (c *realCluster) startKarpenter() {
-	const data = "../../../testdata/kubernetes/karpenter"
+// startKarpenter takes the instance types and the NodePool from a directory of its test data.
+func (c *realCluster) startKarpenter(dir string) {
+	data := filepath.Join("../../../testdata/kubernetes/karpenter", dir)
 	built, err := controlplane.SourceBuildDir()
 	harness.Must(c.T, err)
 	harness.Must(c.T, c.Apply(c.ctx, os.DirFS(built), "karpenter.yaml"))

@@ -33,6 +33,7 @@ type sourceCluster struct {
 	pool      *client.Client
 	values    object
 	sources   map[string]string
+	more      []object     // further models for deploy
 	downloads atomic.Int64 // of weights
 	answered  atomic.Int64 // streams
 }
@@ -111,9 +112,10 @@ func (c *labCluster) servesSource() {
 	models("rm", "home")
 }
 
-func newSourceCluster(t *testing.T, servers int, cache object) *sourceCluster {
+// prepareSourceCluster returns a cluster that is ready for deploy.
+func prepareSourceCluster(t *testing.T, nodes, servers int, cache object) *sourceCluster {
 	t.Helper()
-	c := &sourceCluster{guideCluster: guideCluster{newNodeCluster(t, nodetest.Options{Nodes: servers + 1, GPUs: 1})}}
+	c := &sourceCluster{guideCluster: guideCluster{newNodeCluster(t, nodetest.Options{Nodes: nodes, GPUs: 1})}}
 	dir, root := c.real.Scratch, hosttest.RepoRoot(t)
 	harness.Run(exec.CommandContext(c.ctx, root+"/testdata/vllm/build.sh", root+"/bin/mock-vllm")).OK(t)
 	harness.Run(exec.CommandContext(c.ctx, "cp", "-rL", hosttest.BuildMock(t, "nvml")+"/libnvidia-ml.so.1", root+"/bin/mock/gpu-process", root+"/bin/mock-vllm/vllm", dir)).OK(t)
@@ -146,6 +148,12 @@ func newSourceCluster(t *testing.T, servers int, cache object) *sourceCluster {
 	if cache["hostPath"] == nil { // The standard forbids such volumes.
 		c.kubectl("label", "namespace", "gpupool", "pod-security.kubernetes.io/enforce=restricted")
 	}
+	return c
+}
+
+func newSourceCluster(t *testing.T, servers int, cache object) *sourceCluster {
+	t.Helper()
+	c := prepareSourceCluster(t, servers+1, servers, cache)
 	c.deploy(nodetest.Python)
 	c.pool = c.connect()
 	for _, name := range []string{"b", "c", "a"} {
@@ -187,7 +195,7 @@ func (c *sourceCluster) serveHub() string {
 }
 
 func (c *sourceCluster) deploy(image string) {
-	var models []object
+	models := append([]object{}, c.more...)
 	for name, source := range c.sources {
 		models = append(models, object{"name": name, "source": source, "image": image, "secrets": []string{"HF_TOKEN"}})
 	}
@@ -197,7 +205,12 @@ func (c *sourceCluster) deploy(image string) {
 	file := filepath.Join(c.T.TempDir(), "values.json")
 	harness.Must(c.T, os.WriteFile(file, text, 0o600))
 	c.helm("upgrade", "--install", "gpupool", deployDir, "-f", file)
-	c.kubectl("-n", "gpupool", "annotate", "--overwrite", "pod", "-l", "app=gpupool", "sync="+image) // The kubelet then updates the mounted Secret at once.
+	c.syncSettings()
+}
+
+// syncSettings makes the kubelet update the mounted Secrets at once.
+func (c *sourceCluster) syncSettings() {
+	c.kubectl("-n", "gpupool", "annotate", "--overwrite", "pod", "-l", "app=gpupool", fmt.Sprint("sync=", rand.Int()))
 }
 
 // await waits until something holds for each model.

@@ -103,7 +103,7 @@ func Start(t testing.TB, o Options) *Cluster {
 	background.Go(func() { wait.UntilWithContext(t.Context(), c.removeStalledPods, 5*time.Second) })
 	t.Cleanup(background.Wait)
 	for i := range o.Nodes {
-		c.Nodes = append(c.Nodes, newNode(c, i+1))
+		c.Nodes = append(c.Nodes, newNode(c, fmt.Sprint("node", i+1)))
 		c.Nodes[i].boot()
 	}
 	for _, n := range c.Nodes {
@@ -196,6 +196,14 @@ func (c *Cluster) tool(name string, args []string) *exec.Cmd {
 	cmd.Env = append(os.Environ(), "KUBECONFIG="+c.Kubeconfig, "KUBECACHEDIR="+home, "HELM_CACHE_HOME="+home,
 		"HELM_CONFIG_HOME="+home, "HELM_DATA_HOME="+home)
 	return cmd
+}
+
+// AddNode boots a machine for a Node object that an autoscaler has created. The object keeps its labels.
+func (c *Cluster) AddNode(name string) *Node {
+	n := newNode(c, name)
+	c.Nodes = append(c.Nodes, n)
+	n.PowerOn()
+	return n
 }
 
 // AddVolume creates a local PersistentVolume on a node, since the cluster has no provisioner.

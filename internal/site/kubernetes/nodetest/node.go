@@ -71,9 +71,9 @@ const cniConfig = `{"cniVersion": "1.0.0", "name": "pods", "plugins": [{"type": 
 const gpuLabels = "nvidia.com/gpu.present=true,nvidia.com/gpu.product=NVIDIA-H100-80GB-HBM3,nvidia.com/gpu.memory=81559," +
 	"nvidia.com/gpu.replicas=1,nvidia.com/gpu.sharing-strategy=none,nvidia.com/gpu.count=%d"
 
-func newNode(c *Cluster, number int) *Node {
-	name := fmt.Sprintf("node%d", number)
-	n := &Node{Name: name, cluster: c, number: number, dir: filepath.Join(c.dir, name)}
+func newNode(c *Cluster, name string) *Node {
+	number := len(c.Nodes) + 1
+	n := &Node{Name: name, cluster: c, number: number, dir: filepath.Join(c.dir, fmt.Sprint("node", number))}
 	n.plugin = &plugin{unhealthy: map[string]bool{}, changed: make(chan struct{})}
 	for i := range c.options.GPUs {
 		n.plugin.devices = append(n.plugin.devices, fmt.Sprintf("GPU-%s-%d", name, i))
@@ -159,7 +159,8 @@ func (n *Node) StopKubelet() { n.cluster.must(n.init.run("stop kubelet")) }
 // StartKubelet starts the kubelet, and does not wait for it.
 func (n *Node) StartKubelet() {
 	labels := fmt.Sprintf(gpuLabels, len(n.plugin.devices))
-	n.cluster.must(n.init.run("start kubelet --config kubelet.yaml --kubeconfig kubeconfig --node-ip " + n.IP() + " --node-labels " + labels))
+	n.cluster.must(n.init.run("start kubelet --config kubelet.yaml --kubeconfig kubeconfig --hostname-override " + n.Name +
+		" --node-ip " + n.IP() + " --node-labels " + labels))
 }
 
 // kubeletErrors returns the end of the kubelet's log, without its informational lines.
