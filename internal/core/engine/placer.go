@@ -109,7 +109,7 @@ func (pl *placer) findLargest(t *Task, q placement.Query) []work.Part {
 	}
 
 	// After a failure, prefer the requested size on another host.
-	if len(t.AvoidHosts) > 0 {
+	if len(t.AvoidHosts)+len(t.Spec.AvoidHosts) > 0 {
 		if parts := pl.findElsewhere(t, q); parts != nil {
 			return parts
 		}
@@ -139,11 +139,12 @@ func (pl *placer) findLargest(t *Task, q placement.Query) []work.Part {
 	return pl.find(t, q)
 }
 
-// findElsewhere searches without the hosts on which the task's last attempts failed.
+// findElsewhere searches without the hosts on which the task's last attempts failed, and those that it asks to avoid.
 func (pl *placer) findElsewhere(t *Task, q placement.Query) []work.Part {
 	var others []string
 	for _, h := range pl.cluster.Hosts {
-		if h.Up && !slices.Contains(t.AvoidHosts, h.Number) && pl.cluster.AllowsHost(&q.Request, h) {
+		avoided := slices.Contains(t.AvoidHosts, h.Number) || slices.Contains(t.Spec.AvoidHosts, h.Info.Name)
+		if h.Up && !avoided && pl.cluster.AllowsHost(&q.Request, h) {
 			others = append(others, h.Info.Name)
 		}
 	}

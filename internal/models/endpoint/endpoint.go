@@ -4,7 +4,7 @@
 // A worker is a task that holds GPUs from the pool and runs inference engines, such as vLLM, on them. A class is a set
 // of interchangeable workers. Each request in progress is tracked by a Ticket.
 //
-// One goroutine, the loop, owns all state. Each worker costs two more, for its input and output.
+// One goroutine, the loop, owns all state. Each worker costs three more; see package client.
 // Responses do not pass through this package; only their token counts do.
 package endpoint
 
@@ -53,6 +53,7 @@ type Task struct {
 	Host      string
 	Cordoned  bool     // it is being emptied
 	Draining  bool     // it must end, even if its models have nowhere to go
+	NodeLost  bool     // Kubernetes has lost contact with its node, and will evict it
 	Devices   []string // IDs of its GPUs
 	GPUKind   string
 	GPUs      []sizing.GPU // in the order of Devices
@@ -75,6 +76,8 @@ type Options struct {
 
 	// HostMiBOverride overrides the host memory that workers report for their engines, if it is not 0.
 	HostMiBOverride int64
+	// Pinger returns a check that a worker answers. It is nil for workers on this machine, whose end is always seen.
+	Pinger func(runner.ID) func(context.Context) error
 	// OnDownloaded is called when a model of unknown size is awake, so that its files can be read now. It
 	// must not block, and may be nil.
 	OnDownloaded func(model string)

@@ -90,7 +90,7 @@ func (t *Ticket) refuseStart(reason string) {
 // hasWorker reports whether any worker can run the models of a class.
 func (e *Endpoint) hasWorker(class string) bool {
 	for _, l := range e.workers { // map order is irrelevant: any will do
-		if l.serves(class) {
+		if l.serves(class) && !l.isMissing() {
 			return true
 		}
 	}

@@ -2,6 +2,7 @@ package endpoint
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 	"maps"
 	"slices"
@@ -21,6 +22,7 @@ import (
 type workerLink struct {
 	Task
 	maintenance
+	reachability
 	e    *Endpoint
 	conn *client.Conn
 
@@ -53,6 +55,11 @@ func (e *Endpoint) newLink(t Task) *workerLink {
 	l.conn = client.Connect(e.ctx, e.Programs, t.ID, e.Log,
 		func(r protocol.Report) { e.runInLoop(func() { l.applyReport(r) }) },
 		func(u protocol.Usage) { e.runInLoop(func() { l.applyUsage(u) }) })
+	var ping func(context.Context) error
+	if e.Pinger != nil {
+		ping = e.Pinger(t.ID)
+	}
+	go l.conn.Watch(ping, func(err error) { e.runInLoop(func() { l.applyPing(err) }) })
 	return l
 }
 

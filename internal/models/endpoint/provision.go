@@ -26,6 +26,9 @@ func (p controlledPool) Workers() (all []control.Worker) {
 	tasks, _ := p.Pool.Tasks()
 	for _, t := range tasks {
 		if l := p.workers[t.ID.TaskID()]; l != nil {
+			if l.isMissing() { // It keeps its GPUs, but another must do its work.
+				continue
+			}
 			t.Class = l.Class // See classify.
 			// A new worker that has never reported has no engines. It counts as starting, so that it does not keep its node
 			// once it is unwanted.
@@ -49,6 +52,7 @@ func (p controlledPool) Submit(class string) {
 	next := m.Class
 	next.Secrets = p.workerSecrets(next)
 	next.PreferHosts, next.NewHostGPUMiB = m.FilesOn, p.newHostGPUMiB(class)
+	next.AvoidHosts = p.hostsOfMissingWorkers()
 	for _, t := range p.tickets { // map order is irrelevant: any will do
 		if t.worker == nil && t.Model.Class.String() == class {
 			next.PreferHosts = t.Model.FilesOn

@@ -34,6 +34,7 @@ func (l *workerLink) applyReport(r protocol.Report) {
 
 	var existing []schedule.EngineObserved
 	if first {
+		l.markFound()
 		existing = l.adoptEngines()
 		if existing != nil {
 			delete(l.e.cachedMachineMiB, l.Host) // The cached capacity omits these engines' memory.
@@ -95,8 +96,8 @@ func (l *workerLink) describe(existing []schedule.EngineObserved) schedule.Worke
 		ID:              l.workerID(),
 		Class:           l.Class,
 		AlsoClasses:     also,
-		Cordoned:        l.Cordoned || l.obsolete,
-		Obsolete:        l.obsolete && !l.Cordoned,
+		Cordoned:        l.Cordoned || l.NodeLost || l.obsolete,
+		Obsolete:        (l.obsolete || l.NodeLost) && !l.Cordoned,
 		Host:            l.Host,
 		MemoryLimitKey:  l.memoryLimitKey(),
 		HostMiB:         c.hostMiB,

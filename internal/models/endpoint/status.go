@@ -61,6 +61,7 @@ func (e *Endpoint) withState(m *Model, s apitype.Model) apitype.Model {
 		s.Reason = cmp.Or(c.Why, s.Reason)
 		starting = starting || c.Changes == awake
 	}
+	s.Reason = cmp.Or(s.Reason, e.whyUnreachable(m, s.State != awake && !starting && (s.Waiting > 0 || s.Copies == nil)))
 	if s.State == awake {
 		s.Reason = cmp.Or(s.Reason, e.whyOnCPU(m))
 		return s

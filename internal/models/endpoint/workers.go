@@ -16,7 +16,7 @@ func (e *Endpoint) syncWorkers() <-chan struct{} {
 	for _, t := range tasks {
 		id := t.ID.TaskID()
 		if l := e.workers[id]; l != nil && l.ID != t.ID { // The same task has a new process.
-			e.removeWorker(l)
+			e.removeWorker(l, "")
 		}
 		running[id], fresh[id] = t.Running, e.fresh[id] || !t.Running
 		if t.Running && e.workers[id] == nil {
@@ -30,6 +30,7 @@ func (e *Endpoint) syncWorkers() <-chan struct{} {
 		}
 		if l := e.workers[id]; l != nil {
 			l.Draining = t.Draining
+			l.setNodeLost(t.NodeLost)
 		}
 		if l := e.workers[id]; l != nil && (t.Cordoned != l.Cordoned || t.Cordoned && !l.registered) {
 			l.setCordoned(t.Cordoned)
@@ -37,7 +38,7 @@ func (e *Endpoint) syncWorkers() <-chan struct{} {
 	}
 	for id, l := range e.workers { // map order is irrelevant: the iterations are independent
 		if !running[id] {
-			e.removeWorker(l)
+			e.removeWorker(l, "")
 		}
 	}
 	e.fresh = fresh
@@ -60,7 +61,8 @@ func (l *workerLink) setCordoned(cordoned bool) {
 	})
 }
 
-func (e *Endpoint) removeWorker(l *workerLink) {
+// removeWorker forgets a worker that has ended, or with a failure, one that may still run.
+func (e *Endpoint) removeWorker(l *workerLink, failure string) {
 	l.conn.Close()
 	delete(e.workers, l.workerID())
 	delete(e.dirty, l)
@@ -68,7 +70,7 @@ func (e *Endpoint) removeWorker(l *workerLink) {
 		e.OnReport(l.Task, nil)
 	}
 	if l.registered {
-		e.step(schedule.WorkerExited{Worker: l.workerID()})
+		e.step(schedule.WorkerExited{Worker: l.workerID(), Failure: failure})
 	}
 	e.requeue(l, "")
 }

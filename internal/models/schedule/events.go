@@ -131,7 +131,8 @@ type (
 		OnlyModels []string
 		// Cordoned says that it is being emptied; see evacuate.
 		Cordoned bool
-		// Obsolete says that it is cordoned only for being of an earlier release, for which no request may wait.
+		// Obsolete says that it is cordoned only as a precaution, for which no request may wait: it is of an earlier
+		// release, or its kubelet is silent.
 		Obsolete bool
 
 		// MemoryLimitKey is the same for the workers of a host that share one host memory limit. Each pod has its own.
@@ -158,7 +159,10 @@ type (
 		Deadline work.Time
 	}
 	// WorkerExited says that a worker has ended, with all its engines.
-	WorkerExited struct{ Worker WorkerID }
+	WorkerExited struct {
+		Worker  WorkerID
+		Failure string // set if it has only become unreachable, and may be added again
+	}
 
 	// DrainWorker asks for a worker to be released once its requests have finished.
 	DrainWorker struct {

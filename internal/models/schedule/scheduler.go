@@ -92,7 +92,7 @@ func (s *Scheduler) Step(now work.Time, ev Event) []Command {
 			w.exitReason = because(Reclaimed, "its worker, task %d, was preempted or cancelled", w.ID)
 		}
 	case WorkerExited:
-		s.removeWorker(ev.Worker)
+		s.removeWorker(ev)
 	case DrainWorker:
 		if w := s.worker(ev.Worker); w != nil {
 			s.retireWorker(w, ev.Reason)

@@ -23,7 +23,7 @@ func startedWorld() *world {
 func TestLateAndRepeatedEventsAreIgnored(t *testing.T) {
 	w := startedWorld()
 	again := RequestArrived{Request: 1, Model: "m"}
-	for _, ev := range []Event{again, again, again, TokensGenerated{Request: 9, Tokens: 1}, RequestFinished{9}, WorkerExited{9}, EngineObserved{Worker: 9}, EngineObserved{Worker: 1, EngineName: "x", State: Cold}} {
+	for _, ev := range []Event{again, again, again, TokensGenerated{Request: 9, Tokens: 1}, RequestFinished{9}, WorkerExited{Worker: 9}, EngineObserved{Worker: 9}, EngineObserved{Worker: 1, EngineName: "x", State: Cold}} {
 		unittest.Equal(t, fmt.Sprintf("commands after %#v", ev), len(w.s.Step(w.now, ev)), 0)
 	}
 	memory, _ := w.s.Memory("removed")

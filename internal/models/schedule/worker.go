@@ -139,13 +139,13 @@ func (s *Scheduler) setWorker(ev WorkerUpdated) {
 	}
 }
 
-func (s *Scheduler) removeWorker(id WorkerID) {
-	w := s.worker(id)
+func (s *Scheduler) removeWorker(ev WorkerExited) {
+	w := s.worker(ev.Worker)
 	if w == nil {
 		return
 	}
 	for _, e := range slices.Clone(w.engines) {
-		s.removeEngine(e, cmp.Or(e.retirement, w.exitReason, because(Failed, "its worker ended")))
+		s.removeEngine(e, cmp.Or(e.retirement, w.exitReason, because(Failed, "%s", cmp.Or(ev.Failure, "its worker ended"))))
 	}
 	w.released, w.class.pool.stale = true, true
 	s.workers = without(s.workers, w)

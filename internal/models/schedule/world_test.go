@@ -353,7 +353,7 @@ func (w *world) removeWorker(id WorkerID) {
 	delete(w.workers, id)
 	w.logf("worker %d is gone", id)
 	lost := w.requestsOn(id, "")
-	w.step(WorkerExited{id})
+	w.step(WorkerExited{Worker: id})
 	w.lose(lost)
 }
 

@@ -48,6 +48,7 @@ func (p *workerPool) watch(ctx context.Context, reloadModels func()) {
 		case engine.ModelDefinitionSet,
 			engine.HostJoined, engine.HostInfoReplaced, engine.HostPoolChanged, engine.HostAvailabilityChanged:
 			reloadModels()
+			p.update(func() {}) // A worker's node may have been lost.
 		case engine.Submitted:
 			if f.Spec.IsModelWorker() {
 				p.add(f.Task)
@@ -112,6 +113,7 @@ func (p *workerPool) Tasks() (all []endpoint.Task, changed <-chan struct{}) {
 		}
 		p.classify(&task, w.Spec)
 		locate(&task, w)
+		task.NodeLost = task.Running && p.opts.Pods != nil && p.opts.Pods.IsUnreachable(task.Host)
 		task.Draining = w.Draining
 		task.Cordoned = w.Draining || p.opts.Pods != nil && p.opts.Pods.IsCordoned(task.Host)
 		switch w.State {
@@ -177,6 +179,7 @@ func (p *workerPool) spec(c endpoint.Class) work.Spec {
 	s.Stdin = true
 	s.PreferHosts, s.NewHostGPUMiB = c.PreferHosts, c.NewHostGPUMiB
 	s.AwaitsHost = p.opts.isAutoscaled() || c.Request.NodeSet != ""
+	s.AvoidHosts = c.AvoidHosts
 	s.SeparateStderr = true
 	s.Labels = map[string]string{classLabel: c.String()}
 	return s

@@ -16,6 +16,7 @@ import (
 	"github.com/gpupool/gpupool/internal/models/inspect"
 	"github.com/gpupool/gpupool/internal/models/prepare"
 	"github.com/gpupool/gpupool/internal/site/people"
+	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
 // A model is prepared in the background, where its engines will run, and without a GPU. A source is downloaded and gets its
@@ -30,6 +31,10 @@ type Pods interface {
 	NodesWith(labels map[string]string) []string
 	// IsShared reports whether workers on all nodes see the same files at a path.
 	IsShared(path string) bool
+	// IsUnreachable reports whether Kubernetes has lost contact with a node.
+	IsUnreachable(host string) bool
+	// Pinger is that of endpoint.Options.
+	Pinger(id runner.ID) func(context.Context) error
 	// IsCordoned reports whether a node is being emptied.
 	IsCordoned(host string) bool
 }

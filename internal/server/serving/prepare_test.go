@@ -17,6 +17,7 @@ import (
 	"github.com/gpupool/gpupool/internal/models/prepare"
 	"github.com/gpupool/gpupool/internal/models/schedule"
 	"github.com/gpupool/gpupool/internal/site"
+	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
 // inProcessPods answers in the test's process, as node1 with a disk of its own. The image "bad" cannot be pulled.
@@ -28,9 +29,11 @@ type inProcessPods struct {
 
 func (p *inProcessPods) NodesWith(map[string]string) []string { return p.selected }
 
-func (*inProcessPods) IsShared(string) bool                   { return false }
-func (*inProcessPods) IsCordoned(string) bool                 { return false }
-func (*inProcessPods) ValidateContainer(work.Container) error { return nil }
+func (*inProcessPods) IsUnreachable(string) bool                    { return false }
+func (*inProcessPods) Pinger(runner.ID) func(context.Context) error { return nil }
+func (*inProcessPods) IsShared(string) bool                         { return false }
+func (*inProcessPods) IsCordoned(string) bool                       { return false }
+func (*inProcessPods) ValidateContainer(work.Container) error       { return nil }
 
 func (p *inProcessPods) Inspect(ctx context.Context, image string, _ []string, input []byte, lastLine func(string)) (string, error) {
 	var q inspect.Request

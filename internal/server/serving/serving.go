@@ -121,6 +121,9 @@ func New(o Options) *Serving {
 		OnTransition:    s.recordTransition,
 		OnTried:         s.queueOutcome,
 	})
+	if o.Pods != nil {
+		s.endpoint.Pinger = o.Pods.Pinger
+	}
 	s.Gateway = &openai.Gateway{Endpoint: s.endpoint, Limits: o.Limits, Recorder: o.Metrics, Account: s.recordRequest, Log: o.Log}
 	if o.UsageFile != "" {
 		s.Gateway.Dir = filepath.Dir(o.UsageFile)

@@ -1,5 +1,5 @@
 // Package client is the server's connection to a model worker: it sends the desired state, follows the reports,
-// and dials the engines. It reconnects until it is closed, and costs two goroutines for each worker.
+// and dials the engines. It reconnects until it is closed, and costs three goroutines for each worker.
 package client
 
 import (
@@ -33,6 +33,7 @@ type Programs interface {
 type Conn struct {
 	HTTP *http.Transport // to its engines
 
+	liveness
 	programs Programs
 	id       runner.ID
 	log      *slog.Logger
@@ -57,6 +58,8 @@ func Connect(ctx context.Context, p Programs, id runner.ID, log *slog.Logger, on
 	c.pending, c.dials = make(chan protocol.DesiredState, 1), make(chan struct{}, maxDials)
 	c.HTTP = &http.Transport{MaxIdleConnsPerHost: 256, IdleConnTimeout: time.Minute, DisableCompression: true, DialContext: c.dial}
 	ctx, c.stop = context.WithCancel(ctx)
+	c.closed = ctx.Done()
+	c.aborted, c.abort = context.WithCancelCause(context.WithoutCancel(ctx))
 	go c.retry(ctx, func() error { return c.session(ctx) })
 	return c
 }
@@ -70,7 +73,7 @@ func (c *Conn) Send(w protocol.DesiredState) {
 	c.pending <- w
 }
 
-// Close closes the connection. The worker keeps running.
+// Close closes the connection. The worker keeps running, and so do the requests that its engines have.
 func (c *Conn) Close() {
 	c.stop()
 	c.HTTP.CloseIdleConnections()
@@ -96,7 +99,7 @@ func (c *Conn) dial(ctx context.Context, _, address string) (net.Conn, error) {
 	if last, ok := c.failures.Load(port); ok && last.(dialFailure).at.After(began) {
 		return nil, last.(dialFailure).err
 	}
-	conn, err := c.programs.Dial(ctx, c.id, port)
+	conn, err := c.dialWatched(ctx, port)
 	if err != nil && ctx.Err() == nil {
 		c.failures.Store(port, dialFailure{time.Now(), err})
 	}
@@ -138,6 +141,7 @@ func (c *Conn) session(ctx context.Context) error {
 		return c.transmit(ctx, in)
 	}
 	defer channel.Close()
+	defer context.AfterFunc(ctx, func() { _ = channel.Close() })() // A write to a dead node blocks.
 	reader.Go(func() {
 		defer cancel()
 		lines := bufio.NewScanner(channel)

@@ -115,6 +115,7 @@ func (deadEngine) Dial(context.Context, runner.ID, int) (net.Conn, error) {
 func TestDialsToADeadEngineFailTogether(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, began := &Conn{programs: deadEngine{}, dials: make(chan struct{}, maxDials)}, time.Now()
+		c.aborted = t.Context()
 		var all sync.WaitGroup
 		for range 100 {
 			all.Go(func() {

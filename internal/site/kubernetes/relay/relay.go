@@ -115,15 +115,37 @@ func Dial(ctx context.Context, address, token string, port int) (net.Conn, error
 	if err != nil {
 		return nil, err
 	}
+	stop := context.AfterFunc(ctx, func() { _ = conn.Close() })
 	fmt.Fprintln(conn, token, port) // if this fails, so does the read
 	refusal, err := readLine(conn)
+	if !stop() {
+		return nil, fmt.Errorf("%s accepts connections but does not answer: %w", address, ctx.Err())
+	}
 	if err == nil && refusal != "" {
-		err = errors.New(refusal)
+		err = refusalError(refusal)
 	}
 	if err != nil {
 		return nil, errors.Join(err, conn.Close())
 	}
 	return conn, nil
+}
+
+// refusalError is a relay's answer to a handshake that it does not accept.
+type refusalError string
+
+func (e refusalError) Error() string { return string(e) }
+
+// Ping checks that the relay at an address answers. It provokes a refusal, which the relays of all releases send. A
+// connection alone would prove nothing, because a mesh's proxy accepts it for a pod that is gone.
+func Ping(ctx context.Context, address string) error {
+	conn, err := Dial(ctx, address, "ping", StdinPort)
+	if err == nil {
+		return conn.Close()
+	}
+	if _, refused := errors.AsType[refusalError](err); refused {
+		return nil
+	}
+	return err
 }
 
 // readLine reads one line byte by byte, so that it consumes none of the data after the handshake.
