@@ -95,6 +95,7 @@ type Status struct {
 	Self   bool   // this server is the leader
 	Last   uint64 // sequence number of the last record
 
+	HasStandby   bool // no other server leads, but one is campaigning and would take over at once
 	SiteMismatch bool // the journal's tasks run on another host or cluster, so this server must not become leader
 }
 

@@ -10,6 +10,7 @@ import (
 
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/server/cluster"
 	"github.com/gpupool/gpupool/internal/server/notify"
 )
 
@@ -30,6 +31,13 @@ type drainer struct {
 	open     atomic.Int64 // model requests, each counted until nextRequestWait after its end
 	began    sync.Map     // the time at which each open model request arrived
 	accepted sync.Map     // the time at which each net.Conn was accepted, until its first request
+
+	member atomic.Pointer[cluster.Member] // nil without high availability
+}
+
+func (d *drainer) hasOtherLeader() bool {
+	m := d.member.Load()
+	return m != nil && m.HasOtherLeader()
 }
 
 func (d *drainer) track(next http.Handler) http.Handler {
@@ -65,11 +73,12 @@ func (d *drainer) busy() bool {
 }
 
 // awaitQuiet returns once the requests that are open now have ended and no later one has proven long, or at a deadline.
+// Later ones do not count while another server leads, since no client then waits for this one to return.
 func (d *drainer) awaitQuiet(ctx context.Context) {
 	signalled := time.Now()
 	hasLongRequest := func() bool {
 		for _, value := range d.began.Range {
-			if at := value.(time.Time); !at.After(signalled) || time.Since(at) >= schedule.LongRequest {
+			if at := value.(time.Time); !at.After(signalled) || time.Since(at) >= schedule.LongRequest && !d.hasOtherLeader() {
 				return true
 			}
 		}
@@ -81,8 +90,8 @@ func (d *drainer) awaitQuiet(ctx context.Context) {
 }
 
 // Drain serves until a quiet moment. It then stops accepting TCP connections, and returns when the open model requests
-// have finished, after a minute, or when ctx ends. Everything else keeps running meanwhile, since those requests may need
-// a swap or a new worker.
+// have finished, at a deadline, or when ctx ends. Everything else keeps running meanwhile, since those requests may need
+// a swap or a new worker. A leader with a follower hands over first, and forwards what has no engine yet.
 func (s *Server) Drain(ctx context.Context) {
 	const limit = schedule.QuietDeadline + drainTimeout
 	s.drainer.draining.Store(true)
@@ -92,9 +101,16 @@ func (s *Server) Drain(ctx context.Context) {
 	if n := s.drainer.open.Load(); n > 0 {
 		s.opts.Log.Info("finishing open model requests; a second signal exits at once", "requests", n, "timeout", limit)
 		notify.ExtendTimeout(limit + 30*time.Second)
+		if member := s.drainer.member.Load(); member != nil {
+			member.Leave()
+		}
 	}
+	deadline := time.Now().Add(limit)
 	s.drainer.awaitQuiet(ctx)
-	ctx, cancel := context.WithTimeout(ctx, drainTimeout)
+	if !s.drainer.hasOtherLeader() {
+		deadline = time.Now().Add(drainTimeout)
+	}
+	ctx, cancel := context.WithDeadline(ctx, deadline)
 	defer cancel()
 	_ = s.listener.Close() // If systemd holds the socket, new connections wait in its backlog.
 	// A request is in neither count for a moment after its header was read, so one idle poll proves nothing.

@@ -118,19 +118,22 @@ func (s *Server) modelGateway(l *loop.Loop) *serving.Serving {
 		Requests:        s.requests,
 		Machine:         s.machine(),
 		CountTransition: s.metrics.CountTransition,
+		PodTemplate:     s.site.PodTemplate,
 		SharedHome:      c.Kubernetes.SharedHome,
 	}
-	options.PodTemplate, _ = os.ReadFile(c.Kubernetes.PodTemplate) // The site has reported any error.
 	options.Pods, _ = s.site.Adopter.(serving.Pods)
 	options.Machine.URL = s.address().URL
 	if len(options.WorkerCommand) > 0 {
 		options.Machine.Executable = options.WorkerCommand[0]
 	}
-	if previous := s.serving.Load(); previous != nil { // Keep the models of the latest configuration reload.
+	previous := s.serving.Load()
+	if previous != nil { // Keep the models of the latest configuration reload.
 		options.ConfigModels = previous.Configured()
-		options.PodTemplate = previous.PodTemplate // The site reads it only once.
 	}
 	models := serving.New(options)
+	if previous != nil {
+		models.Succeed(previous)
+	}
 	s.serving.Store(models)
 	return models
 }

@@ -3,7 +3,6 @@
 package server
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -22,7 +21,6 @@ import (
 	"github.com/gpupool/gpupool/internal/server/access"
 	"github.com/gpupool/gpupool/internal/server/api"
 	"github.com/gpupool/gpupool/internal/server/audit"
-	"github.com/gpupool/gpupool/internal/server/cluster"
 	"github.com/gpupool/gpupool/internal/server/config"
 	"github.com/gpupool/gpupool/internal/server/datadir"
 	"github.com/gpupool/gpupool/internal/server/lifecycle"
@@ -49,12 +47,16 @@ type Options struct {
 // Site is the machine or Kubernetes cluster whose GPUs the server schedules.
 type Site struct {
 	site.Site
-	Name                  string       // the driver name that its hosts report
-	Hardware              string       // describes its GPUs to users
-	Adopter               site.Adopter // queues external workloads; optional
-	Recover               func() error // loads the site's state before this server leads; optional
-	OnlyLeaderWatchesSite bool         // see cluster.Config.OnlyLeaderWatchesSite
-	WorkDirs              string       // holds the working directories of tasks that run as other users
+	Name        string       // the driver name that its hosts report
+	Hardware    string       // describes its GPUs to users
+	Adopter     site.Adopter // queues external workloads; optional
+	Recover     func() error // loads the site's state before this server leads; optional
+	WorkDirs    string       // holds the working directories of tasks that run as other users
+	PodTemplate []byte       // of model workers, as it was when the site was opened
+
+	// Reopen closes a site that only the leader watches, and returns it as a new process would open it. It is nil for
+	// a site that needs no such reset.
+	Reopen func() (Site, error)
 }
 
 // Server is a gpupool server. Create it with Listen, then call Serve.
@@ -260,21 +262,7 @@ func (s *Server) Serve(ctx context.Context, j journal.Journal, served Site) erro
 	if !ok {
 		return s.runStandalone(ctx)
 	}
-	member := cluster.New(cluster.Config{
-		Journal:               shared,
-		URL:                   cmp.Or(c.Journal.Advertise, s.address().URL),
-		CA:                    c.Server.TLS.Cert,
-		Lease:                 time.Duration(c.Journal.Lease),
-		Log:                   s.opts.Log,
-		Open:                  s.openLoop,
-		FetchSecrets:          s.access.SyncSecretsAsLeader,
-		Reconcile:             s.reconcile,
-		StartServices:         s.lead,
-		Handler:               s.handler,
-		ReportRole:            s.metrics.SetRole,
-		OnlyLeaderWatchesSite: served.OnlyLeaderWatchesSite,
-	})
-	return s.serveHTTP(ctx, s.access.InjectAdminToken(member), member.URL, member.Alive, member.Run)
+	return s.runReplica(ctx, shared)
 }
 
 // runStandalone runs the event loop and the API without high availability, until ctx ends or either fails.

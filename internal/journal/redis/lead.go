@@ -131,7 +131,7 @@ func (j *Journal) tryAcquire(ctx context.Context, url string, lost chan struct{}
 	sentAt := time.Now()
 	callCtx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	reply, err := j.eval(callCtx, acquireScript, j.keys.forLease(), j.serverID, j.opts.Lease.Milliseconds(), url,
+	reply, err := j.eval(callCtx, acquireScript, append(j.keys.forLease(), j.keys.standby), j.serverID, j.opts.Lease.Milliseconds(), url,
 		j.opts.Site, formatVersion, yield)
 	if err != nil {
 		return 0, err
@@ -318,7 +318,17 @@ func (j *Journal) Status(ctx context.Context) (s journal.Status, err error) {
 	callCtx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	s, _, err = j.readStatus(callCtx)
+	s.HasStandby = err == nil && (s.Self || s.Leader == "") && j.hasStandby(callCtx)
 	return s, j.translate("read", err)
+}
+
+func (j *Journal) hasStandby(ctx context.Context) bool {
+	node, err := j.node(ctx)
+	if err != nil {
+		return false
+	}
+	server, err := node.Get(ctx, j.keys.standby).Result()
+	return err == nil && server != j.serverID
 }
 
 func (k keys) forLease() []string { return []string{k.meta, k.lease} }

@@ -45,7 +45,7 @@ type Journal struct {
 }
 
 // keys holds the names of a journal's Redis keys; snap and file are prefixes. See scripts.go and files.go.
-type keys struct{ meta, records, lease, snap, files, file, fileBatches string }
+type keys struct{ meta, records, lease, standby, snap, files, file, fileBatches string }
 
 func newKeys(name string) keys {
 	tag := "gpupool:{" + name + "}:"
@@ -53,6 +53,7 @@ func newKeys(name string) keys {
 		meta:        tag + "meta",
 		records:     tag + "facts",
 		lease:       tag + "lease",
+		standby:     tag + "standby",
 		snap:        tag + "snap:",
 		files:       tag + "files",
 		file:        tag + "file:",

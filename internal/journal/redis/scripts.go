@@ -16,6 +16,7 @@ import "github.com/redis/go-redis/v9"
 //	       file_batch_id (of the newest fileBatch), primary (see primaryID)
 //	facts  stream: a record has the id SEQ-0 and the fields d (bytes), c (chain), t (token)
 //	lease  string with an expiry: SERVER TOKEN URL
+//	standby string with an expiry: a SERVER that is waiting for the lease
 //	snap:* hashes with the numbered chunks of a snapshot; snap_key is the committed one
 //
 // Each script returns a list whose first element is the outcome. In the scripts, m[i] is the i-th field that the
@@ -31,7 +32,7 @@ local function primaryID()
 end`
 
 // acquireScript takes the lease unless another server holds it.
-// KEYS: meta, lease. ARGV: server, TTL in ms, URL, site, version, whether to yield to the last leader (1 or 0).
+// KEYS: meta, lease, standby. ARGV: server, TTL in ms, URL, site, version, whether to yield to the last leader (1 or 0).
 // Returns: ok TOKEN; yield; held PTTL LEASE; site SITE; version VERSION; half (an import is incomplete).
 //
 // The checks reject, in this order: another format version, a lease that another server holds, an incomplete import,
@@ -41,9 +42,13 @@ var acquireScript = redis.NewScript(primaryID + `
 local m = redis.call('HMGET', KEYS[1], 'version', 'site', 'copy', 'primary', 'holder')
 if m[1] and m[1] ~= ARGV[5] then return {'version', m[1]} end
 local lease = redis.call('GET', KEYS[2])
-if lease and string.sub(lease, 1, #ARGV[1]) ~= ARGV[1] then return {'held', tostring(redis.call('PTTL', KEYS[2])), lease} end
+local foreign = m[2] and m[2] ~= '' and ARGV[4] ~= '' and m[2] ~= ARGV[4]
+if lease and string.sub(lease, 1, #ARGV[1]) ~= ARGV[1] then
+  if not foreign and redis.call('PTTL', KEYS[3]) < ARGV[2] / 2 then redis.pcall('SET', KEYS[3], ARGV[1], 'PX', ARGV[2]) end
+  return {'held', tostring(redis.call('PTTL', KEYS[2])), lease}
+end
 if m[3] == 'half' then return {'half'} end
-if m[2] and m[2] ~= '' and ARGV[4] ~= '' and m[2] ~= ARGV[4] then return {'site', m[2]} end
+if foreign then return {'site', m[2]} end
 local primary = primaryID()
 if ARGV[6] == '1' and m[4] and m[4] ~= '' and m[4] ~= primary and string.sub(m[5] or '', -#ARGV[1]) ~= ARGV[1] then return {'yield'} end
 if not m[1] then redis.call('HSET', KEYS[1], 'version', ARGV[5], 'last', '0', 'chain', '', 'acked', '0') end
@@ -51,6 +56,7 @@ if ARGV[4] ~= '' then redis.call('HSET', KEYS[1], 'site', ARGV[4]) end
 local token = string.format('%d', redis.call('HINCRBY', KEYS[1], 'token', 1))
 redis.call('HSET', KEYS[1], 'holder', token .. ':' .. ARGV[1], 'primary', primary)
 redis.call('SET', KEYS[2], ARGV[1] .. ' ' .. token .. ' ' .. ARGV[3], 'PX', ARGV[2])
+redis.call('DEL', KEYS[3])
 return {'ok', token}
 `)
 

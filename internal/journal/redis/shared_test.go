@@ -102,6 +102,7 @@ func testSingleLeader(t *testing.T, p store) {
 	if _, err := b.Campaign(short, "http://b"); !errors.Is(err, context.DeadlineExceeded) {
 		t.Fatalf("a second server became leader (%v)", err)
 	}
+	awaitStandby(t, a, b)
 	must(t, a.Resign(ctx))
 	expectDeposed(t, a)
 	becomeLeaderAt(t, b, "http://b")
@@ -299,3 +300,17 @@ var (
 	_ journal.ImportMarker = (*redis.Journal)(nil)
 	_ journal.Restorer     = (*redis.Journal)(nil)
 )
+
+// awaitStandby lets a server campaign until the leader has seen that.
+func awaitStandby(t *testing.T, leader, standby *redis.Journal) {
+	t.Helper()
+	for range 100 {
+		brief, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
+		_, _ = standby.Campaign(brief, "http://b")
+		cancel()
+		if s, err := leader.Status(t.Context()); err == nil && s.HasStandby {
+			return
+		}
+	}
+	t.Error("the leader does not see that another server campaigns")
+}

@@ -33,6 +33,7 @@ type workerLink struct {
 
 	registered bool // it has reported, and the scheduler knows it
 	report     protocol.Report
+	inherited  []schedule.InheritedRequest
 	capacity   capacity // as the scheduler was last told
 }
 

@@ -69,7 +69,7 @@ func (l *workerLink) hasLongRequest() bool {
 			return true
 		}
 	}
-	return false
+	return len(l.inherited) > 0
 }
 
 // replaceOldWorker has one worker of an earlier release at a time replaced, while the pool has GPUs to spare. A worker

@@ -35,6 +35,7 @@ func (l *workerLink) applyReport(r protocol.Report) {
 	var existing []schedule.EngineObserved
 	if first {
 		l.markFound()
+		l.inheritRequests()
 		existing = l.adoptEngines()
 		if existing != nil {
 			delete(l.e.cachedMachineMiB, l.Host) // The cached capacity omits these engines' memory.
@@ -62,6 +63,7 @@ func (l *workerLink) applyReport(r protocol.Report) {
 			l.forwardEngineState(s)
 		}
 	}
+	l.finishInherited(r)
 	for _, s := range r.Engines {
 		l.forwardProbe(s, statusOf(before, s.ReplicaName).Probed)
 		if s.Stalled != statusOf(before, s.ReplicaName).Stalled {
@@ -111,6 +113,9 @@ func (l *workerLink) describe(existing []schedule.EngineObserved) schedule.Worke
 		Fake:            l.report.FakeGPUs,
 		CanSuspendStart: l.report.ProtocolVersion > 0,
 		Engines:         existing,
+	}
+	if existing != nil {
+		w.Inherited = l.inherited
 	}
 	if l.lacksEngineIsolation() || l.report.ProtocolVersion < 3 {
 		// A worker from an earlier release can run only some models. A nil list would mean no restriction.

@@ -44,6 +44,7 @@ func (e *Endpoint) withState(m *Model, s apitype.Model) apitype.Model {
 	const cold, asleep, awake = string(schedule.Cold), string(schedule.Asleep), string(schedule.Awake)
 	s.State = cold
 	s.Copies = e.replicas(m)
+	s.Running += e.countInherited(m.Name)
 	s.Loading = e.loading[m.Name]
 	s.Unloading = e.Scheduler.Retiring(m.Name)
 	s.Cache = e.cacheOf(m.Name)

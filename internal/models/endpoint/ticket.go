@@ -67,7 +67,7 @@ func (e *Endpoint) NewTicket(m *Model, arrival schedule.RequestArrived) *Ticket 
 // token, call it again to get another.
 func (t *Ticket) WaitForEngine(ctx context.Context) (Engine, error) {
 	if !t.e.runInLoop(t.queue) {
-		return Engine{}, errStopping
+		return Engine{}, ErrStopped
 	}
 	return t.await(ctx)
 }
@@ -79,11 +79,12 @@ func (t *Ticket) await(ctx context.Context) (Engine, error) {
 	case <-ctx.Done():
 		return Engine{}, ctx.Err()
 	case <-t.e.ended:
-		return Engine{}, errStopping
+		return Engine{}, ErrStopped
 	}
 }
 
-var errStopping = work.Unavailablef("the server is stopping: try again in a moment")
+// ErrStopped means that the endpoint has ended before the request had an engine.
+var ErrStopped = work.Unavailablef("the server is stopping: try again in a moment")
 
 // queue submits the request to the scheduler, and discards any earlier dispatch. It runs in the loop.
 func (t *Ticket) queue() {

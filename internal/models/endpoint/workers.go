@@ -6,6 +6,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 )
 
 // syncWorkers finds the workers that have started, ended or been restarted.
@@ -72,6 +73,7 @@ func (e *Endpoint) removeWorker(l *workerLink, failure string) {
 	if l.registered {
 		e.step(schedule.WorkerExited{Worker: l.workerID(), Failure: failure})
 	}
+	l.finishInherited(protocol.Report{})
 	e.requeue(l, "")
 }
 

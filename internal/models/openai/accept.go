@@ -1,6 +1,7 @@
 package openai
 
 import (
+	"cmp"
 	"context"
 	"net"
 	"sync/atomic"
@@ -18,8 +19,9 @@ func ConnContext(ctx context.Context, c net.Conn) context.Context {
 }
 
 func arrivalTime(ctx context.Context) time.Time {
+	arrived := cmp.Or(failoverOf(ctx).Arrived, time.Now())
 	if delay, ok := ctx.Value(acceptDelayKey{}).(*atomic.Int64); ok {
-		return time.Now().Add(-time.Duration(delay.Swap(0)))
+		return arrived.Add(-time.Duration(delay.Swap(0)))
 	}
-	return time.Now()
+	return arrived
 }

@@ -61,6 +61,14 @@ func (a *admission) waitForEngine(ctx context.Context, wait func(context.Context
 	return e, err
 }
 
+// leaveLane lets the next request of the lane proceed, although this one has not ended.
+func (a *admission) leaveLane() {
+	if a.running {
+		a.running = false
+		<-a.lane.running
+	}
+}
+
 // acquire takes a place in a semaphore. Go serves a channel's blocked senders in order.
 func acquire(ctx context.Context, semaphore chan<- struct{}) bool {
 	select {

@@ -241,7 +241,8 @@ func (c *client) close() {
 		c.progress.Wait()
 	}
 	c.allUnread.Add(-int64(len(c.unread))) // Bytes remain only after a failed write.
-	c.renewDeadline()                      // for what net/http writes after the handler
+	c.unread = nil
+	c.renewDeadline() // for what net/http writes after the handler
 }
 
 // renewDeadline gives the next write its full timeout.

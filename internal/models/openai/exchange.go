@@ -56,7 +56,7 @@ type exchange struct {
 var errEngineLost = errors.New("the engine is gone")
 
 // proxy gets the request answered and fills in x.usage. It returns http.ErrAbortHandler if the response
-// is incomplete and has no way to say so.
+// is incomplete and has no way to say so, and endpoint.ErrStopped if the next leader has answered.
 func (x *exchange) proxy(w http.ResponseWriter, arrival schedule.RequestArrived) error {
 	m := x.model
 	x.usage = Usage{
@@ -75,6 +75,11 @@ func (x *exchange) proxy(w http.ResponseWriter, arrival schedule.RequestArrived)
 
 	err := x.tryEngines(x.r.Context())
 	x.release()
+	if successor := failoverOf(x.r.Context()).Successor; successor != nil && errors.Is(err, endpoint.ErrStopped) {
+		x.admitted.leaveLane()
+		x.passOn(w, successor)
+		return err
+	}
 	if err != nil {
 		err = x.fail(err)
 	}
@@ -106,6 +111,9 @@ func (x *exchange) tryEngines(ctx context.Context) error {
 		if errors.Is(err, errBacklogRefused) {
 			x.usage.deferred = true
 			return Refusal(work.CodeUnavailable, err.Error(), time.Second)
+		}
+		if errors.Is(err, endpoint.ErrStopped) {
+			return err
 		}
 		if err != nil {
 			refusal := *asError(err)

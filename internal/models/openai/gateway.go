@@ -59,6 +59,10 @@ type Gateway struct {
 	Account  func(Caller, Usage) // like Recorder, but also gets the caller; may be nil
 	Log      *slog.Logger
 
+	// FindStored returns the name of the model that a tenant knows by a name or alias, or "". It serves a follower,
+	// whose Endpoint has no models, and may be nil.
+	FindStored func(name, tenant string) string
+
 	// Dir holds uploads in transit and the index of stored responses. If it is empty, uploads go to the
 	// system's temporary directory and the index is lost at exit.
 	Dir string
@@ -141,6 +145,10 @@ func (g *Gateway) serve(w http.ResponseWriter, x *exchange) {
 		reject(w, r, err)
 		return
 	}
+	if failoverOf(r.Context()).Failed {
+		x.countUnserved()
+		return
+	}
 	arrival, err := x.prepare()
 	if err == nil { // A request for a stored response waits for one replica, and would block a lane.
 		arrival.Backlog, err = admitted.enter(x.model.Name, arrival.Unstreamed && x.worker == 0)
@@ -163,7 +171,9 @@ func (g *Gateway) serve(w http.ResponseWriter, x *exchange) {
 	err = x.proxy(w, arrival)
 	// Replace the tokens that were reserved against the rate limits with the actual count.
 	admitted.settle(x.usage.PromptTokens+x.usage.OutputTokens, time.Now())
-	g.record(c, x.usage)
+	if !errors.Is(err, endpoint.ErrStopped) {
+		g.record(c, x.usage)
+	}
 	if errors.Is(err, http.ErrAbortHandler) {
 		panic(http.ErrAbortHandler) // Only a broken connection tells this client that the response is incomplete.
 	}

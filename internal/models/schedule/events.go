@@ -151,7 +151,8 @@ type (
 		Fake            bool // its GPUs are emulated: any engine can be paused, and then holds no GPU memory
 		CanSuspendStart bool // it can suspend a start
 
-		Engines []EngineObserved // on a new worker, the engines that an earlier scheduler left there
+		Engines   []EngineObserved   // on a new worker, the engines that an earlier scheduler left there
+		Inherited []InheritedRequest // their open requests
 	}
 	// WorkerPreempted says that a worker must exit by Deadline.
 	WorkerPreempted struct {

@@ -15,6 +15,7 @@ type request struct {
 	model          *model
 	engine         *engine
 	queued         bool
+	inherited      bool // see InheritedRequest
 	arrived        work.Time
 	fairQueueEntry fairEntry
 
@@ -202,7 +203,7 @@ func (s *Scheduler) forget(r *request) {
 	if m.TTL > 0 {
 		m.usedUntil = min(m.usedUntil, s.now.Add(m.TTL))
 	}
-	if !r.Backlog && !r.IsLoadCommand {
+	if !r.Backlog && !r.IsLoadCommand && !r.inherited {
 		m.class.pool.recordEnd(s.now, r.late || r.stalled || r.queued)
 	}
 	m.fair.leave(r.fairQueueEntry, s.now)
@@ -216,7 +217,7 @@ func (s *Scheduler) forget(r *request) {
 		e.worker.advanceBusySeconds(s.now)
 		if r.Backlog {
 			r.adjustBacklogWindow(s.now)
-		} else {
+		} else if !r.inherited {
 			r.recordEnd(s.now)
 		}
 		e.requests = without(e.requests, r)

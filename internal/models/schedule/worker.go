@@ -131,11 +131,14 @@ func (s *Scheduler) setWorker(ev WorkerUpdated) {
 
 	// ev.Engines lists the engines that survived a server restart. adopt adds them to w.engines, so the list is not
 	// kept.
-	w.Engines = nil
+	w.Engines, w.Inherited = nil, nil
 	for _, x := range ev.Engines {
 		if w.engineOf(x.EngineName) == nil {
 			s.adopt(w, x)
 		}
+	}
+	for _, x := range ev.Inherited {
+		s.inherit(w, x)
 	}
 }
 

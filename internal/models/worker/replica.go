@@ -59,7 +59,8 @@ type processState struct {
 	checkedAt      time.Time     // when that was last compared; zero until its first wake
 	uncheckedWakes int
 
-	adapters adapterSet
+	adapters  adapterSet
+	inherited []string // sockets; see inherit.go
 }
 
 // attempt is the state of an engine start that persists across suspensions and retries.
@@ -274,6 +275,7 @@ func (w *worker) status(r *replica) protocol.Status {
 		s.Launch = r.want.Launch
 	}
 	s.Stalled = r.attempt.stalled
+	s.Inherited = len(r.inherited)
 	s.Placement = cmp.Or(r.spec.Placement, r.want.Placement)
 	if r.process != nil {
 		s.OffloadMiB, s.SizedItself = r.process.command.OffloadMiB, r.process.command.SizesItself

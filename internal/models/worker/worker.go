@@ -76,6 +76,7 @@ type worker struct {
 	exitDeadline time.Time // set when the task is preempted
 	lastFullScan time.Time // see rescanEvery
 	lastReport   protocol.Report
+	term         term
 
 	readAhead   map[string]context.CancelFunc // models whose files have been read since they were listed as cold
 	unsupported map[string][]string           // by commandKey: options that the installed engine rejects
@@ -126,7 +127,7 @@ func Run(o Options, s Signals, in io.Reader, out io.Writer) {
 		w.report(out)
 
 		var poll <-chan time.Time // It stays nil unless an engine's load is changing, so that an idle worker polls less.
-		if slices.ContainsFunc(w.sortedReplicas(), (*replica).isLoadChanging) {
+		if slices.ContainsFunc(w.sortedReplicas(), (*replica).isLoadChanging) || w.hasInherited() {
 			poll = ticks
 		}
 		select {
@@ -143,6 +144,7 @@ func Run(o Options, s Signals, in io.Reader, out io.Writer) {
 		case <-healthTicker:
 			w.checkHealth()
 		case <-poll:
+			w.pruneInherited()
 			for _, r := range w.replicas { // map order is irrelevant: each is polled alone
 				if r.isLoadChanging() {
 					w.pollUsage(r, out)
@@ -173,6 +175,7 @@ func (w *worker) read(in io.Reader) {
 		}
 		w.runInLoop(func() {
 			if want.Revision == 0 { // Revision 0 requests a report. Forgetting what was sent makes the loop send it again.
+				w.beginTerm(want.Term)
 				w.lastReport = protocol.Report{}
 				for _, r := range w.replicas { // map order is irrelevant: each is reset alone
 					r.load = usageWatch{}
@@ -284,6 +287,7 @@ func (w *worker) report(out io.Writer) {
 		Revision:        w.want.Revision,
 		ProtocolVersion: protocol.Version,
 		ExitDeadline:    w.exitDeadline,
+		Term:            w.term.id,
 		FakeGPUs:        w.o.FakeGPUs,
 		HostMiB:         w.o.HostMiB,
 		HostFreeMiB:     w.lastSample.hostFreeMiB,

@@ -5,6 +5,7 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -25,14 +26,16 @@ type Config struct {
 	Lease   time.Duration // duration of the leader lease
 	Log     *slog.Logger
 
-	// OnlyLeaderWatchesSite makes followers forward log requests, and makes a server exit when it loses leadership. The
-	// site is the machine or Kubernetes cluster that runs the tasks.
+	// OnlyLeaderWatchesSite makes followers forward log requests. The site is the machine or Kubernetes cluster that
+	// runs the tasks.
 	OnlyLeaderWatchesSite bool
 
 	Open          func(context.Context) (*loop.Loop, error)                     // recovers the state from the journal
 	FetchSecrets  func(context.Context) error                                   // runs first after an election; on error, the server steps down
 	Reconcile     func(*loop.Loop) error                                        // runs before the loop starts; on error, the server exits
 	StartServices func(context.Context, *loop.Loop) error                       // runs after the loop starts, before requests are served
+	EndTerm       func()                                                        // runs after the loop has stopped, before the lease is released
+	ResetSite     func() error                                                  // runs before a former leader follows again; on error, the server exits
 	Handler       func(*loop.Loop) http.Handler                                 // returns the API and web UI
 	ReportRole    func(isLeader bool, lagRecords uint64, lagTime time.Duration) // reports the role and replication lag to metrics
 }
@@ -42,14 +45,19 @@ type Member struct {
 	Config
 
 	activeHandler atomic.Pointer[http.Handler]
-	leaderURL     atomic.Pointer[string] // nil while no leader is known
+	localHandler  atomic.Pointer[http.Handler] // the latest result of Handler
+	leaderURL     atomic.Pointer[string]       // nil while no leader is known
 	leaderLoop    atomic.Pointer[loop.Loop]
 	remoteSite    atomic.Bool // tasks run on a site that this server cannot access
+
+	leaving context.Context // ends when Leave is called
+	leave   context.CancelFunc
 }
 
 // New returns a member that responds with 503 until Run has loaded the state.
 func New(c Config) *Member {
 	m := &Member{Config: c}
+	m.leaving, m.leave = context.WithCancel(context.Background())
 	m.setHandler(leaderless("this server has just started: try again in a moment"))
 	return m
 }
@@ -71,14 +79,21 @@ func (m *Member) Alive(ctx context.Context) error {
 // resignTimeout bounds the release of the leader lease.
 const resignTimeout = 5 * time.Second
 
-// Run alternates between following and leading, until ctx ends or the journal becomes unusable.
+// Run alternates between following and leading, until ctx ends or the journal becomes unusable. In that case
+// the member still passes on model requests until ctx ends, so that the server can finish those that it has.
 func (m *Member) Run(ctx context.Context) error {
+	err := m.alternate(ctx)
+	if ctx.Err() != nil {
+		return nil //nolint:nilerr // This is a normal shutdown.
+	}
+	m.retire(ctx)
+	return err
+}
+
+func (m *Member) alternate(ctx context.Context) error {
 	for {
 		lost, err := m.follow(ctx)
-		if ctx.Err() != nil {
-			return nil //nolint:nilerr // This is a normal shutdown.
-		}
-		if err != nil {
+		if err := cmp.Or(ctx.Err(), err); err != nil {
 			return err
 		}
 
@@ -86,17 +101,17 @@ func (m *Member) Run(ctx context.Context) error {
 		if leadErr != nil && ctx.Err() == nil {
 			m.Log.Error("this server is stepping down as leader", "err", leadErr)
 		}
+		m.EndTerm()
 		m.resign(ctx)
 		m.leaderURL.Store(nil)
 		if ctx.Err() != nil {
-			return nil //nolint:nilerr // This is a normal shutdown.
+			return ctx.Err()
 		}
 		if fatal, ok := errors.AsType[*fatalError](leadErr); ok {
 			return fatal.error
 		}
-		if m.OnlyLeaderWatchesSite {
-			m.repairBeforeExit(ctx)
-			return errors.New("this server lost leadership and is exiting: restart it, and it joins as a follower")
+		if err := m.ResetSite(); err != nil {
+			return err
 		}
 	}
 }
@@ -106,31 +121,6 @@ func (m *Member) resign(ctx context.Context) {
 	defer cancel()
 	if err := m.Journal.Resign(ctx); err != nil {
 		m.Log.Debug("cannot release the leader lease; it will expire", "err", err)
-	}
-}
-
-// repairTimeout is how long a former leader delays its exit for Redis. By default, Sentinel fails over after 30 s.
-const repairTimeout = 45 * time.Second
-
-// repairBeforeExit takes the lease once more, unless another server has it. If a Redis failover has ended the term,
-// this process may hold the only copy of its last writes, which an election restores.
-func (m *Member) repairBeforeExit(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, repairTimeout)
-	defer cancel()
-	go func() {
-		defer cancel()
-		for ctx.Err() == nil {
-			if s, err := m.Journal.Status(ctx); err == nil && s.Leader != "" && !s.Self {
-				return
-			}
-			select {
-			case <-ctx.Done():
-			case <-time.After(pollInterval):
-			}
-		}
-	}()
-	if _, err := m.Journal.Campaign(ctx, m.URL); err == nil {
-		m.resign(ctx)
 	}
 }
 
@@ -144,24 +134,10 @@ func (m *Member) follow(ctx context.Context) (lost <-chan struct{}, err error) {
 		err  error
 	}
 
-	// Campaign in the background: Campaign blocks until this server holds the leader lease. It is retried only after
-	// ErrWrongSite, which means that the journal's tasks run on a machine or cluster that this server does not manage.
 	election := make(chan result, 1)
 	go func() {
-		for logged := false; ; logged = true {
-			lost, err := m.Journal.Campaign(ctx, m.URL)
-			if e, ok := errors.AsType[*journal.Error](err); !ok || e.Code != journal.ErrWrongSite {
-				election <- result{lost, err}
-				return
-			}
-			if !logged {
-				m.Log.Warn("this server cannot become leader and stays a follower", "why", err)
-			}
-			select { // An admin may run gpupool journal adopt meanwhile.
-			case <-ctx.Done():
-			case <-time.After(5 * m.Lease):
-			}
-		}
+		lost, err := m.campaign(ctx)
+		election <- result{lost, err}
 	}()
 
 	for {
@@ -231,7 +207,7 @@ func (m *Member) openLoop(ctx context.Context) (*loop.Loop, error) {
 // fatalError is an error that needs an admin's action, so the server exits instead of following.
 type fatalError struct{ error }
 
-// lead runs the event loop until leadership is lost or ctx ends.
+// lead runs the event loop until leadership is lost or handed over, or ctx ends.
 func (m *Member) lead(ctx context.Context, lost <-chan struct{}) error {
 	began := time.Now()
 	m.setHandler(leaderless("this server is becoming leader: try again in a moment"))
@@ -266,7 +242,7 @@ func (m *Member) lead(ctx context.Context, lost <-chan struct{}) error {
 		m.serveAs(ctx, l, nil)
 		m.leaderLoop.Store(l)
 		m.Log.Info("this server is the leader", "url", m.URL, "after", time.Since(began).Round(time.Millisecond), "facts", l.LastEvent())
-		<-ctx.Done()
+		m.awaitHandover(ctx)
 		m.leaderLoop.Store(nil)
 	}
 
@@ -277,8 +253,12 @@ func (m *Member) lead(ctx context.Context, lost <-chan struct{}) error {
 	case e := <-ended:
 		return errors.Join(err, e)
 	case <-time.After(stopTimeout):
-		// A hung driver call must not keep this server from following again.
-		return fmt.Errorf("shutdown is stuck and was abandoned after %s", stopTimeout)
+		// A hung driver call must not keep this server from following again, but a site in use cannot be reset.
+		err = fmt.Errorf("shutdown is stuck and was abandoned after %s", stopTimeout)
+		if m.OnlyLeaderWatchesSite {
+			return &fatalError{err}
+		}
+		return err
 	}
 }
 

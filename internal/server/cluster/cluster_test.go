@@ -88,6 +88,8 @@ func startMember(t *testing.T, configure func(*Config)) *testMember {
 		FetchSecrets:  func(context.Context) error { return nil },
 		Reconcile:     func(*loop.Loop) error { return nil },
 		StartServices: func(context.Context, *loop.Loop) error { return nil },
+		EndTerm:       func() {},
+		ResetSite:     func() error { return nil },
 		ReportRole:    func(_ bool, behind uint64, _ time.Duration) { m.behind.Store(behind) },
 		Handler: func(l *loop.Loop) http.Handler {
 			return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -152,6 +154,14 @@ func TestRoleChanges(t *testing.T) {
 			}
 		}
 	}
+	handOver := func(m *testMember) {
+		elect(m)
+		settle()
+		m.journal.status.Store(&journal.Status{HasStandby: true})
+		m.Leave()
+		elect(m) // It would win at once if it campaigned.
+		settle()
+	}
 	leaderOnly := func(c *Config) { c.OnlyLeaderWatchesSite = true }
 	for _, tc := range []struct {
 		name           string
@@ -162,14 +172,11 @@ func TestRoleChanges(t *testing.T) {
 	}{
 		{"elected", nil, elect, "leader", 2, 0},
 		{"deposed", nil, depose, "follower", 3, 1},
-		{"deposed on a leader-only site", leaderOnly, depose, "exit: this server lost leadership", 2, 1},
-		{"repairs before it exits", leaderOnly, func(m *testMember) { depose(m); elect(m) }, "exit: this server lost leadership", 2, 2},
-		{"exits at once for a successor", leaderOnly, func(m *testMember) {
-			m.journal.status.Store(&journal.Status{Leader: "http://other"})
-			depose(m)
-			synctest.Wait()
-			elect(m)
-		}, "exit: this server lost leadership", 2, 1},
+		{"deposed on a leader-only site", leaderOnly, depose, "follower", 3, 1},
+		{"site cannot be reset", func(c *Config) { c.ResetSite = func() error { return injected } }, depose, "exit: injected", 2, 1},
+		{"leaves without a standby", nil, func(m *testMember) { elect(m); settle(); m.Leave() }, "leader", 2, 0},
+		{"hands over", nil, handOver, "follower", 3, 1},
+		{"its standby is gone", nil, func(m *testMember) { handOver(m); m.journal.status.Store(&journal.Status{}) }, "leader", 4, 1},
 		{"lost writes return", failOpen(journal.ErrBehind, 20), elect, "leader", 2, 0},
 		{"lost writes stay lost", failOpen(journal.ErrBehind, 100), func(*testMember) {}, "exit: injected", 0, 0},
 		{"follower stops", nil, func(m *testMember) { m.stop() }, "exit: <nil>", 1, 0},

@@ -29,16 +29,25 @@ const (
 	HeaderRole      = "Gpupool-Role"      // "leader" or "follower"
 	headerSeq       = "Gpupool-Fact"      // the leader's last sequence number, in the response to a forwarded write
 	headerForwarded = "Gpupool-Forwarded" // one value for each hop, which prevents loops
+	headerWaited    = "Gpupool-Waited"    // how long a forwarded model request has waited so far
 )
 
 func (m *Member) setHandler(h http.Handler) { m.activeHandler.Store(&h) }
 
 // serveAs installs the handler of a follower, or of the leader if lag is nil. The handler's requests, including
-// streams, are cancelled when ctx ends.
+// streams, are cancelled when ctx ends. Inference is not: a request that has its engine needs no leader any more.
 func (m *Member) serveAs(ctx context.Context, l *loop.Loop, lag *lagTracker) {
 	local := m.Handler(l)
+	m.localHandler.Store(&local)
 	untilRoleEnds := func(next http.Handler) http.Handler {
 		return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if ctx.Err() != nil && hold(r) {
+				return
+			}
+			if apitype.AsksModel(r.URL.Path) {
+				next.ServeHTTP(w, r)
+				return
+			}
 			requestCtx, cancel := context.WithCancelCause(r.Context())
 			defer cancel(nil)
 			defer context.AfterFunc(ctx, func() { cancel(http.ErrServerClosed) })()
@@ -49,7 +58,7 @@ func (m *Member) serveAs(ctx context.Context, l *loop.Loop, lag *lagTracker) {
 	if lag == nil { // Only followers lag behind the journal, so this server is the leader.
 		m.setHandler(untilRoleEnds(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			w.Header().Set(HeaderRole, "leader")
-			if r.Header.Get(headerForwarded) != "" && !followerCanServe(r) {
+			if r.Header.Get(headerForwarded) != "" && !followerCanServe(r) && !apitype.AsksModel(r.URL.Path) {
 				w = &seqWriter{ResponseWriter: w, loop: l}
 			}
 			local.ServeHTTP(w, r)
@@ -60,7 +69,8 @@ func (m *Member) serveAs(ctx context.Context, l *loop.Loop, lag *lagTracker) {
 	proxy := m.proxy(l)
 	m.setHandler(untilRoleEnds(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set(HeaderRole, "follower")
-		if staleFor := lag.staleness(time.Now()); staleFor > m.staleAfter() && strings.HasPrefix(r.URL.Path, "/v1/") {
+		needsState := strings.HasPrefix(r.URL.Path, "/v1/") && !apitype.AsksModel(r.URL.Path) // The leader checks inference keys.
+		if staleFor := lag.staleness(time.Now()); staleFor > m.staleAfter() && needsState {
 			unavailable(fmt.Sprintf("this follower has had no contact with the journal for %s, so its state and tokens may be stale: "+
 				"try again, use another server, or check its connection to Redis",
 				staleFor.Round(time.Second))).ServeHTTP(w, r)
@@ -122,10 +132,13 @@ func (s *seqWriter) Unwrap() http.ResponseWriter { return s.ResponseWriter }
 // clients read-your-writes consistency.
 const catchUpTimeout = 2 * time.Second
 
+// maxHops bounds how often a model request is forwarded, which happens again whenever its leader steps down.
+const maxHops = 8
+
 // proxy returns a handler that forwards requests to the leader.
 func (m *Member) proxy(l *loop.Loop) http.Handler {
 	transport := &http.Transport{
-		DialContext:           (&net.Dialer{Timeout: time.Second}).DialContext,
+		DialContext:           leaderDialer(time.Second).DialContext,
 		DialTLSContext:        m.dialTLS,
 		ResponseHeaderTimeout: responseTimeout,
 		MaxIdleConnsPerHost:   64,
@@ -135,12 +148,13 @@ func (m *Member) proxy(l *loop.Loop) http.Handler {
 	noTimeout.ResponseHeaderTimeout = 0
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		leader, hops := m.leaderURL.Load(), len(r.Header[headerForwarded])
+		held := heldOf(r)
 		switch {
-		// A model request may take a second hop, because the first may lead to a leader that has just been restarted.
-		case hops > 1 || hops == 1 && !apitype.OfModels(r.URL.Path):
+		case hops > maxHops || hops > 0 && held == nil:
 			unavailable("this server is no longer the leader: try again in a moment").ServeHTTP(w, r)
 			return
-		case leader == nil:
+		// Its sender took this server for the leader, so one of the two is out of date. The next poll settles that.
+		case leader == nil || hops > 0 && time.Since(held.received) < 2*pollInterval:
 			leaderless("there is no leader: try again in a moment").ServeHTTP(w, r)
 			return
 		}
@@ -178,9 +192,12 @@ func (m *Member) proxy(l *loop.Loop) http.Handler {
 				r.Out.Host = r.In.Host
 				r.SetXForwarded()
 				r.Out.Header.Add(headerForwarded, m.URL)
+				if held != nil {
+					r.Out.Header.Set(headerWaited, fmt.Sprint(time.Since(held.arrived).Milliseconds(), "ms"))
+				}
 			},
 			ModifyResponse: func(r *http.Response) error {
-				if seq, err := strconv.ParseUint(r.Header.Get(headerSeq), 10, 64); err == nil {
+				if seq, err := strconv.ParseUint(r.Header.Get(headerSeq), 10, 64); err == nil && l != nil {
 					awaitSeq(r.Request.Context(), l, seq)
 				}
 				r.Header.Del(HeaderRole) // The follower has set its own.
@@ -213,9 +230,19 @@ func (m *Member) dialTLS(ctx context.Context, network, addr string) (net.Conn, e
 	if err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
-	defer cancel()
-	return (&tls.Dialer{Config: config}).DialContext(ctx, network, addr)
+	return (&tls.Dialer{NetDialer: leaderDialer(dialTimeout), Config: config}).DialContext(ctx, network, addr)
+}
+
+// deadPeerTimeout ends the requests to a leader whose machine is gone. A change of leader does not, because a former
+// leader finishes its streams.
+const deadPeerTimeout = 10 * time.Second
+
+func leaderDialer(timeout time.Duration) *net.Dialer {
+	return &net.Dialer{
+		Timeout:         timeout,
+		KeepAliveConfig: net.KeepAliveConfig{Enable: true, Idle: deadPeerTimeout / 2, Interval: deadPeerTimeout / 10, Count: 5},
+		Control:         limitRetransmissions,
+	}
 }
 
 // dialTimeout bounds the TLS connection to the leader.

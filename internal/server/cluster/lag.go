@@ -5,6 +5,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/gpupool/gpupool/internal/journal"
 	"github.com/gpupool/gpupool/internal/server/loop"
 )
 
@@ -23,13 +24,7 @@ func (m *Member) pollStatus(ctx context.Context, l *loop.Loop, lag *lagTracker) 
 		}
 		behind := uint64(0)
 		if err == nil {
-			m.leaderURL.Store(nil)
-			// SiteMismatch means that the journal's tasks run on another host or cluster. Store it before the leader's URL,
-			// because the proxy needs it to interpret a loopback address.
-			m.remoteSite.Store(s.SiteMismatch)
-			if s.Leader != "" && !s.Self {
-				m.leaderURL.Store(&s.Leader)
-			}
+			m.noteLeader(s)
 			replayed := l.LastEvent()
 			behind = s.Last - min(s.Last, replayed)
 			lag.observe(polledAt, s.Last, replayed)
@@ -40,6 +35,17 @@ func (m *Member) pollStatus(ctx context.Context, l *loop.Loop, lag *lagTracker) 
 			return
 		case <-tick.C:
 		}
+	}
+}
+
+func (m *Member) noteLeader(s journal.Status) {
+	// SiteMismatch means that the journal's tasks run on another host or cluster. Store it before the leader's URL,
+	// because the proxy needs it to interpret a loopback address.
+	m.remoteSite.Store(s.SiteMismatch)
+	if s.Leader != "" && !s.Self {
+		m.leaderURL.Store(&s.Leader)
+	} else {
+		m.leaderURL.Store(nil)
 	}
 }
 

@@ -125,10 +125,18 @@ func New(o Options) *Serving {
 		s.endpoint.Pinger = o.Pods.Pinger
 	}
 	s.Gateway = &openai.Gateway{Endpoint: s.endpoint, Limits: o.Limits, Recorder: o.Metrics, Account: s.recordRequest, Log: o.Log}
+	s.Gateway.FindStored = s.findStored
 	if o.UsageFile != "" {
 		s.Gateway.Dir = filepath.Dir(o.UsageFile)
 	}
 	return s
+}
+
+// Succeed continues the usage totals of this server's previous gateway, whose last requests may still be open. Call it
+// before s is used.
+func (s *Serving) Succeed(previous *Serving) {
+	s.usage = previous.usage
+	s.usage.refresh()
 }
 
 // Run serves until ctx ends. Workers and their engines keep running afterwards.
@@ -150,10 +158,12 @@ func (s *Serving) Run(ctx context.Context) {
 	wg.Go(func() { s.retryConfigured(ctx) })
 	wg.Go(func() { s.pool.followSelectors(ctx, s.endpoint, s.requestSync) })
 	wg.Go(func() {
-		for {
+		for refresh := time.Tick(flushDelay); ; {
 			select {
 			case <-ctx.Done():
 				return
+			case <-refresh:
+				s.usage.refresh()
 			case update := <-s.memoryUpdates:
 				s.storeLearned(update)
 			}
@@ -201,10 +211,15 @@ func (s *Serving) awaitFiles(ctx context.Context) {
 	}
 }
 
-// Close saves the usage totals and the GPU hours. Call it after the last request has ended.
-func (s *Serving) Close() {
+// Save stores the usage totals and the GPU hours.
+func (s *Serving) Save() {
 	s.History.Save(s.Log)
 	s.usage.flush()
+}
+
+// Close saves for the last time. Call it after the last request has ended.
+func (s *Serving) Close() {
+	s.Save()
 	s.usage.close()
 }
 

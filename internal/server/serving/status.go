@@ -103,6 +103,17 @@ func visibleTo(tenant string, all []storedModel) map[string]bool {
 	return visible
 }
 
+// findStored implements openai.Gateway.FindStored.
+func (s *Serving) findStored(name, tenant string) string {
+	all := s.storedModels()
+	for _, def := range all {
+		if (def.Name == name || slices.Contains(def.Aliases, name)) && visibleTo(tenant, all)[def.Name] {
+			return def.Name
+		}
+	}
+	return ""
+}
+
 // Fit says how a model fits the pool's GPUs. It is nil for a model that cannot be served.
 func (s *Serving) Fit(name string) *apitype.ModelFit {
 	all, _ := s.resolveAll(s.storedModels())

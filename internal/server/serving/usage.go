@@ -2,23 +2,14 @@ package serving
 
 import (
 	"cmp"
-	"encoding/json"
-	"errors"
-	"io/fs"
 	"log/slog"
 	"maps"
-	"os"
 	"slices"
 	"sync"
-	"time"
 
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/models/openai"
-	"github.com/gpupool/gpupool/internal/server/datadir"
 )
-
-// flushDelay is the longest delay before new usage is written to disk.
-const flushDelay = 10 * time.Second
 
 // usage counts requests and tokens by model, tenant and API key. It is stored in a local file, because the journal
 // would need a record for every request.
@@ -27,40 +18,18 @@ type usage struct {
 	log  *slog.Logger
 
 	mu      sync.Mutex
-	byModel map[string]map[string]tenantUsage // then by tenant
-	dirty   bool                              // there are unsaved changes
+	byModel usageTable
+	stored  []byte // the file, as this server last read or wrote it
+	dirty   bool   // there are unsaved changes
 }
+
+// usageTable is indexed by model, then by tenant.
+type usageTable map[string]map[string]tenantUsage
 
 // tenantUsage is a tenant's total, and its parts by key. Earlier releases stored only the total.
 type tenantUsage struct {
 	apitype.ModelUsage
 	Keys map[string]apitype.KeyUsage `json:"keys,omitempty"`
-}
-
-func readUsage(file string, log *slog.Logger) *usage {
-	u := &usage{file: file, log: log, byModel: map[string]map[string]tenantUsage{}}
-	if file == "" {
-		return u
-	}
-	var stored map[string]map[string]tenantUsage
-	b, err := os.ReadFile(file)
-	if err == nil {
-		err = json.Unmarshal(b, &stored)
-	}
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		log.Error("cannot read the usage of models, so new usage is not saved: repair or remove the file, and restart the server",
-			"file", file, "err", err)
-		u.file, stored = "", nil
-	}
-	for model, tenants := range stored { // map order is irrelevant: the iterations are independent
-		u.byModel[model] = tenants
-		for name, t := range tenants { // map order is irrelevant: the iterations are independent
-			if t.Keys == nil { // The file has only the total, so attribute all of it to the empty key.
-				tenants[name] = tenantUsage{t.ModelUsage, map[string]apitype.KeyUsage{"": {ModelUsage: t.ModelUsage}}}
-			}
-		}
-	}
-	return u
 }
 
 // add counts a finished request. In the totals, Prompt and Answer are input and output tokens. Judged is the number of
@@ -83,10 +52,16 @@ func (u *usage) add(c openai.Caller, x openai.Usage) {
 
 // count adds the usage x to the totals of its key and its tenant. The caller holds u.mu.
 func (u *usage) count(model string, x apitype.KeyUsage) {
-	if u.byModel[model] == nil {
-		u.byModel[model] = map[string]tenantUsage{}
+	u.byModel.add(model, x)
+	u.scheduleFlush()
+}
+
+// add adds to a row, and deletes it if no request is left.
+func (table usageTable) add(model string, x apitype.KeyUsage) {
+	if table[model] == nil {
+		table[model] = map[string]tenantUsage{}
 	}
-	t := u.byModel[model][x.Tenant]
+	t := table[model][x.Tenant]
 	if t.Keys == nil {
 		t.Keys = map[string]apitype.KeyUsage{}
 	}
@@ -95,40 +70,13 @@ func (u *usage) count(model string, x apitype.KeyUsage) {
 	// Reuse x for the key's new total, so that the stored row gets the key's current name.
 	x.ModelUsage = x.Plus(t.Keys[x.Key].ModelUsage)
 	t.Keys[x.Key] = x
-	u.byModel[model][x.Tenant] = t
-	u.scheduleFlush()
-}
-
-func (u *usage) scheduleFlush() {
-	if !u.dirty {
-		u.dirty = true
-		time.AfterFunc(flushDelay, u.flush)
+	table[model][x.Tenant] = t
+	if x.Requests <= 0 {
+		delete(t.Keys, x.Key)
 	}
-}
-
-// flush writes unsaved changes to the file, and retries later if that fails.
-func (u *usage) flush() {
-	u.mu.Lock()
-	defer u.mu.Unlock()
-	if !u.dirty || u.file == "" {
-		return
+	if len(t.Keys) == 0 {
+		delete(table[model], x.Tenant)
 	}
-	u.dirty = false
-	b, err := json.Marshal(u.byModel)
-	if err == nil {
-		err = datadir.Write(u.file, b)
-	}
-	if err != nil {
-		u.log.Warn("cannot write the usage of models; trying again", "file", u.file, "err", err)
-		u.scheduleFlush()
-	}
-}
-
-// close prevents further writes, since another server may take over the file.
-func (u *usage) close() {
-	u.mu.Lock()
-	defer u.mu.Unlock()
-	u.file = ""
 }
 
 // archiveModel moves the usage of a removed model to the name "MODEL (removed)". A new model of the same name starts
@@ -181,6 +129,7 @@ func (s *Serving) FlushUsage() { s.usage.flush() }
 
 // UsageByKey lists the use of each model by each key, sorted by tenant, key and model.
 func (s *Serving) UsageByKey() []apitype.KeyUsage {
+	s.usage.refresh()
 	s.usage.mu.Lock()
 	defer s.usage.mu.Unlock()
 	all := []apitype.KeyUsage{}

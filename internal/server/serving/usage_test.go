@@ -86,3 +86,24 @@ func TestUsageOfFormerKeysAndTenants(t *testing.T) {
 		t.Errorf("got %d rows, the first %+v", len(rows), rows[0])
 	}
 }
+
+func TestServersShareTheUsageFile(t *testing.T) {
+	file, log := filepath.Join(t.TempDir(), "usage.json"), slog.New(slog.DiscardHandler)
+	former, leader := readUsage(file, log), readUsage(file, log)
+	count := func(u *usage, model string) {
+		u.add(openai.Caller{}, openai.Usage{Model: model, Tenant: "ann"})
+		u.flush()
+	}
+	count(former, "gone")
+	count(leader, "m")
+	leader.archiveModel("gone")
+	count(former, "m")
+	count(leader, "m")
+	count(former, "m")
+	leader.refresh()
+	for _, u := range []*usage{former, leader, readUsage(file, log)} {
+		if u.requests("m") != 4 || u.forModel("gone", "") != nil || u.requests("gone (removed)") != 1 {
+			t.Errorf("got %+v", u.byModel)
+		}
+	}
+}

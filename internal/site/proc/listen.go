@@ -97,3 +97,22 @@ func NetNamespace(pid int) string {
 	name, _ := os.Readlink(Path(pid, "ns/net"))
 	return name
 }
+
+// Connections returns the inodes of the established TCP sockets in this process's network namespace, by the local port
+// that they are connected to. It is empty without /proc.
+func Connections() map[int][]string {
+	const established = "01"
+	byPort := map[int][]string{}
+	for line := range strings.Lines(readFile("/proc/self/net/tcp") + readFile("/proc/self/net/tcp6")) {
+		f := strings.Fields(line)
+		if len(f) < 10 || f[3] != established {
+			continue
+		}
+		from, _, _ := strings.Cut(f[1], ":")
+		to, hexPort, _ := strings.Cut(f[2], ":")
+		if port, err := strconv.ParseUint(hexPort, 16, 16); err == nil && from == to {
+			byPort[int(port)] = append(byPort[int(port)], f[9])
+		}
+	}
+	return byPort
+}

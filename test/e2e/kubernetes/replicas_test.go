@@ -48,6 +48,9 @@ func TestKubernetesReplicas(t *testing.T) {
 		c.job("product", name, 1, 1, "exit", "0")
 		c.until("a job completes under the new leader", func() bool { return c.jobHas("product", name, "Complete") })
 		old.Signal(syscall.SIGCONT)
+		if sig == syscall.SIGSTOP { // It follows without a restart, and leads again after the next signal.
+			continue
+		}
 		if err := old.Cmd.Wait(); (err == nil) != (sig == syscall.SIGTERM) {
 			t.Errorf("after signal %d it ended with %v", sig, err)
 		}

@@ -3,9 +3,16 @@
 package recovery
 
 import (
+	"log"
+	"os"
 	"testing"
 
 	"github.com/gpupool/gpupool/test/harness"
 )
 
-func TestMain(m *testing.M) { harness.Main(m) }
+func TestMain(m *testing.M) {
+	if len(os.Args) == 3 && os.Args[1] == engineArgument {
+		log.Fatal(serveEngine(os.Args[2]))
+	}
+	harness.Main(m)
+}

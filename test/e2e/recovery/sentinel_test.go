@@ -12,6 +12,7 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/journal/redis/redistest"
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 	"github.com/gpupool/gpupool/test/harness"
@@ -21,6 +22,7 @@ var sentinelFailovers = flag.Int("failovers", 3, "the number of failovers in Tes
 
 // TestSentinelElections has Sentinel promote a replica while the old primary still acknowledges writes, which the
 // paused follower does not see. Signals then force each order in which the servers can reach the new primary.
+// Each server has a stream open throughout, and gets another during the election.
 func TestSentinelElections(t *testing.T) {
 	hosttest.Long(t)
 	ctx, g := t.Context(), startSentinelGroup(t)
@@ -38,12 +40,14 @@ func TestSentinelElections(t *testing.T) {
 		writes.write(ctx, clientOf(servers[0], servers[0].Token()))
 		return writes.hasEachKind()
 	})
+	addChatModel(t, servers[0], apitype.ModelSpec{})
 	restores := func() int {
 		return strings.Count(servers[0].Log.String()+servers[1].Log.String(), "that Redis had lost")
 	}
 	lossy := map[string]int{}
 	for n := range *sentinelFailovers {
 		order := []string{"follower first", "leader first", "leader stays"}[n%3]
+		streams := openStreams(t, servers)
 		leader, before := harness.WaitLeader(ctx, t, servers), restores()
 		follower := servers[1-slices.Index(servers, leader)]
 		follower.Signal(syscall.SIGSTOP)
@@ -65,6 +69,7 @@ func TestSentinelElections(t *testing.T) {
 		}
 		leader.Signal(syscall.SIGCONT)
 		follower.Signal(syscall.SIGCONT)
+		streams = append(streams, openStream(t, leader), openStream(t, follower))
 		writes.checkLastKey(ctx, t, follower)
 		held := len(writes.held)
 		harness.Until(ctx, t, "a task is stored on the new primary", func() bool { // Until then, a deposed leader may answer.
@@ -72,11 +77,12 @@ func TestSentinelElections(t *testing.T) {
 			return len(writes.held) > held
 		})
 		writes.check(ctx, t, servers)
+		finish(streams...)
 		if restores() > before {
 			lossy[order]++
 		}
 	}
-	t.Logf("%d failovers; Redis lost writes in %v; checked %s", *sentinelFailovers, lossy, &writes)
+	t.Logf("%d failovers; Redis lost writes in %v; checked %s, %d streams", *sentinelFailovers, lossy, &writes, 4**sentinelFailovers)
 }
 
 // sentinelGroup is a Redis with two replicas and one sentinel.

@@ -6,6 +6,7 @@ import (
 	"bufio"
 	"bytes"
 	"context"
+	"crypto/rand"
 	"encoding/json"
 	"errors"
 	"io"
@@ -36,6 +37,7 @@ type Conn struct {
 	liveness
 	programs Programs
 	id       runner.ID
+	term     string // see protocol.DesiredState
 	log      *slog.Logger
 	onReport func(protocol.Report)
 	onUsage  func(protocol.Usage)
@@ -54,7 +56,7 @@ type dialFailure struct {
 // Connect follows a worker until ctx ends or the connection is closed. It calls onReport with each report, beginning
 // with the latest, and onUsage with each new Usage.
 func Connect(ctx context.Context, p Programs, id runner.ID, log *slog.Logger, onReport func(protocol.Report), onUsage func(protocol.Usage)) *Conn {
-	c := &Conn{programs: p, id: id, log: log, onReport: onReport, onUsage: onUsage}
+	c := &Conn{programs: p, id: id, term: rand.Text(), log: log, onReport: onReport, onUsage: onUsage}
 	c.pending, c.dials = make(chan protocol.DesiredState, 1), make(chan struct{}, maxDials)
 	c.HTTP = &http.Transport{MaxIdleConnsPerHost: 256, IdleConnTimeout: time.Minute, DisableCompression: true, DialContext: c.dial}
 	ctx, c.stop = context.WithCancel(ctx)
@@ -145,11 +147,21 @@ func (c *Conn) session(ctx context.Context) error {
 	reader.Go(func() {
 		defer cancel()
 		lines := bufio.NewScanner(channel)
+		greeted := false // An earlier report would not count the requests of the last leader.
 		for lines.Buffer(nil, 64<<20); lines.Scan(); {
-			c.receive(lines.Bytes(), false /* stderr */)
+			if !greeted {
+				r, ok := protocol.ParseReport(lines.Bytes())
+				greeted = ok && (r.Term == "" || r.Term == c.term)
+			}
+			if greeted {
+				c.receive(lines.Bytes(), false /* stderr */)
+			}
 		}
 	})
 	_, _ = io.WriteString(channel, "\n") // It ends any half-written line. If it fails, so does the next write.
+	if err := json.NewEncoder(channel).Encode(protocol.DesiredState{Term: c.term}); err != nil {
+		return err
+	}
 	return c.transmit(ctx, channel)
 }
 

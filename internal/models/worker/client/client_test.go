@@ -92,11 +92,12 @@ func TestChannelNeedsNoLogAndRepeatsTheDesiredState(t *testing.T) {
 		c.Send(protocol.DesiredState{Revision: 7})
 		for range 2 {
 			conn := <-worker.accepted
-			var want protocol.DesiredState
-			if err := json.NewDecoder(conn).Decode(&want); err != nil {
+			var greeting, want protocol.DesiredState
+			lines := json.NewDecoder(conn)
+			if err := errors.Join(lines.Decode(&greeting), lines.Decode(&want)); err != nil {
 				t.Fatal(err)
 			}
-			fmt.Fprintf(conn, "the tail of a line\n{\"revision\":%d}\n", want.Revision)
+			fmt.Fprintf(conn, "the tail of a line\n%s\n{\"revision\":%d,\"term\":%q}\n", `{"revision":1,"term":"earlier"}`, want.Revision, greeting.Term)
 			if r := <-reports; r.Revision != 7 {
 				t.Errorf("got %+v", r)
 			}

@@ -48,6 +48,10 @@ type DesiredState struct {
 	// LimitMiB is the memory on each device that the task was granted, if it has only a share of its GPUs. It caps
 	// Report.GPUMiB, and engines of unknown size. 0 means whole devices.
 	LimitMiB int64 `json:"limit_mib,omitempty"`
+
+	// Term identifies a server's connection, and is sent alone, with revision 0, when that begins. A new value makes
+	// the requests that are open at that moment Status.Inherited.
+	Term string `json:"term,omitempty"`
 }
 
 // Engine is the desired state of one replica of a model.
@@ -191,6 +195,8 @@ type Report struct {
 
 	// DeviceMiB is GPUMiB for each device, if there are several.
 	DeviceMiB []int64 `json:"device_mib,omitempty"`
+
+	Term string `json:"term,omitempty"` // the last DesiredState.Term; workers up to 0.6.0 report none
 }
 
 // Usage is the load of an awake engine. It changes every second, so it has a short line of its own: a Report each time
@@ -283,6 +289,9 @@ type Status struct {
 	SwitchFailure string `json:"switch_failure,omitempty"`
 
 	Probed ProbeResult `json:"probed,omitzero"`
+
+	// Inherited counts the requests that the engine still answers for an earlier leader.
+	Inherited int `json:"inherited,omitempty"`
 
 	CopiesOnce bool   `json:"copies_once,omitempty"` // see engine.Abilities
 	StockSleep string `json:"stock_sleep,omitempty"` // likewise

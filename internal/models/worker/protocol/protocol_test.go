@@ -51,6 +51,12 @@ var (
 	report4 = strings.Replace(report3, `"copies_once"`, `"probed":{"round":1,"answered":true,"failure":"w"},"copies_once"`, 1)
 )
 
+// Either side of version 4 may lack the fields for a change of leader.
+var (
+	wantWithTerm   = strings.TrimSuffix(want4, "}") + `,"term":"t"}`
+	reportWithTerm = strings.Replace(strings.TrimSuffix(report4, "}"), `"copies_once"`, `"inherited":1,"copies_once"`, 1) + `,"term":"t"}`
+)
+
 func TestEncodedForm(t *testing.T) {
 	for _, c := range []struct {
 		line    string
@@ -61,7 +67,8 @@ func TestEncodedForm(t *testing.T) {
 		{want1, &DesiredState{}, false}, {report1, &Report{}, false},
 		{want2, &DesiredState{}, false}, {report2, &Report{}, false},
 		{want3, &DesiredState{}, false}, {report3, &Report{}, false},
-		{want4, &DesiredState{}, true}, {report4, &Report{}, true},
+		{want4, &DesiredState{}, false}, {report4, &Report{}, false},
+		{wantWithTerm, &DesiredState{}, true}, {reportWithTerm, &Report{}, true},
 		{`{"usage":"m","kv":0.5,"waiting":1,"queries":3,"hits":2}`, &Usage{}, true},
 	} {
 		if err := json.Unmarshal([]byte(c.line), c.message); err != nil {

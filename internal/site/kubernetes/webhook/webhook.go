@@ -145,6 +145,13 @@ func (s *Server) BecomeLeader(ctx context.Context) {
 	s.sync(ctx)
 }
 
+// StepDown leaves the API server's configuration to the next leader.
+func (s *Server) StepDown() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.advertise = s.o.PodPort != ""
+}
+
 // Close stops the server. The configuration stays, so that no GPU pod bypasses the queue meanwhile.
 func (s *Server) Close() {
 	s.stop()

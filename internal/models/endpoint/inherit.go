@@ -1,0 +1,42 @@
+package endpoint
+
+import (
+	"slices"
+
+	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/worker/protocol"
+)
+
+// inheritRequests gives IDs to the requests that a worker's first report counts for an earlier leader.
+func (l *workerLink) inheritRequests() {
+	for _, status := range l.report.Engines {
+		for range status.Inherited {
+			id := schedule.RequestID(l.e.lastRequest.Add(1))
+			l.inherited = append(l.inherited, schedule.InheritedRequest{Request: id, EngineName: status.ReplicaName})
+		}
+	}
+}
+
+// finishInherited ends the inherited requests that a report no longer counts.
+func (l *workerLink) finishInherited(r protocol.Report) {
+	seen := map[string]int{}
+	for i, x := range slices.Backward(l.inherited) {
+		seen[x.EngineName]++
+		if seen[x.EngineName] > statusOf(r, x.EngineName).Inherited {
+			l.inherited = slices.Delete(l.inherited, i, i+1)
+			l.e.step(schedule.RequestFinished{Request: x.Request})
+		}
+	}
+}
+
+// countInherited returns how many requests a model's engines answer for an earlier leader.
+func (e *Endpoint) countInherited(model string) (n int) {
+	for _, l := range e.workers { // map order is irrelevant: a sum
+		for _, x := range l.inherited {
+			if schedule.ModelOf(x.EngineName) == model {
+				n++
+			}
+		}
+	}
+	return n
+}

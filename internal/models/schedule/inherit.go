@@ -1,0 +1,35 @@
+package schedule
+
+import "cmp"
+
+// InheritedRequest is one that an engine still answers for an earlier leader. It keeps the engine busy like any other,
+// until a RequestFinished. Nothing else is known of it, so it enters no estimate.
+type InheritedRequest struct {
+	Request    RequestID
+	EngineName string
+}
+
+// inherit puts a request on an adopted engine.
+func (s *Scheduler) inherit(w *worker, x InheritedRequest) {
+	e := w.engineOf(x.EngineName)
+	if e == nil || !e.Started() || e.Desired() == Cold || e.Desired() == Asleep && !e.CanSleepMidRequest {
+		return
+	}
+	m := e.model.current
+	m.TTFT, m.ITL = cmp.Or(m.TTFT, defaultTTFT), cmp.Or(m.ITL, defaultITL) // A removed model has no definition.
+	r := &request{
+		RequestArrived: RequestArrived{Request: x.Request, Model: m.Name, Unstreamed: true},
+		model:          m,
+		engine:         e,
+		inherited:      true,
+		arrived:        s.now,
+		dispatchedAt:   s.now,
+		deadline:       s.now.Add(m.TTFT),
+		fairQueueEntry: m.fair.join("", "", 0),
+	}
+	w.advanceBusySeconds(s.now)
+	s.requests[x.Request], e.requests = r, append(e.requests, r)
+	w.inFlight++
+	m.outstandingRequests++
+	s.updateActive(m)
+}

@@ -1,0 +1,134 @@
+package serving
+
+import (
+	"bytes"
+	"encoding/json"
+	"errors"
+	"io/fs"
+	"log/slog"
+	"os"
+	"syscall"
+	"time"
+
+	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/fsutil"
+	"github.com/gpupool/gpupool/internal/server/datadir"
+)
+
+// Servers may share a data directory, and a former leader counts its last streams while its successor serves. So each
+// merges what the others have added to the file before it writes.
+
+// flushDelay is the longest delay before new usage is written to disk.
+const flushDelay = 10 * time.Second
+
+func readUsage(file string, log *slog.Logger) *usage {
+	u := &usage{file: file, log: log, byModel: usageTable{}}
+	if err := u.merge(); err != nil {
+		log.Error("cannot read the usage of models, so new usage is not saved: repair or remove the file, and restart the server",
+			"file", file, "err", err)
+		u.file = ""
+	}
+	return u
+}
+
+// refresh takes in what other servers have counted.
+func (u *usage) refresh() {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	_ = u.merge() // The next flush replaces a file that was damaged since the start.
+}
+
+// merge applies the difference between the file and u.stored. The caller holds u.mu.
+func (u *usage) merge() error {
+	b, err := os.ReadFile(u.file)
+	if errors.Is(err, fs.ErrNotExist) || u.stored != nil && bytes.Equal(b, u.stored) {
+		return nil
+	}
+	var before, after usageTable
+	if err == nil {
+		err = json.Unmarshal(b, &after)
+	}
+	if err != nil {
+		return err
+	}
+	_ = json.Unmarshal(u.stored, &before) // It is nil, or has been decoded before.
+	for model, x := range after.rows {
+		u.byModel.add(model, x)
+	}
+	for model, x := range before.rows {
+		x.ModelUsage = apitype.ModelUsage{
+			Tenant: x.Tenant, Requests: -x.Requests, Failed: -x.Failed, Prompt: -x.Prompt, Answer: -x.Answer, Good: -x.Good, Judged: -x.Judged,
+		}
+		u.byModel.add(model, x)
+	}
+	u.stored = b
+	return nil
+}
+
+// rows yields the usage of each model by each key.
+func (table usageTable) rows(yield func(model string, x apitype.KeyUsage) bool) {
+	for model, tenants := range table { // map order is irrelevant: callers add them up
+		for tenant, t := range tenants { // map order is irrelevant: as above
+			if t.Keys == nil { // An earlier release has stored only the total, which goes to the empty key.
+				t.Keys = map[string]apitype.KeyUsage{"": {ModelUsage: t.ModelUsage}}
+			}
+			for key, x := range t.Keys { // map order is irrelevant: as above
+				x.Tenant, x.Key = tenant, key
+				if !yield(model, x) {
+					return
+				}
+			}
+		}
+	}
+}
+
+func (u *usage) scheduleFlush() {
+	if !u.dirty {
+		u.dirty = true
+		time.AfterFunc(flushDelay, u.flush)
+	}
+}
+
+// flush writes unsaved changes to the file, and retries later if that fails.
+func (u *usage) flush() {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	if !u.dirty || u.file == "" {
+		return
+	}
+	u.dirty = false
+	defer u.lockFile()()
+	_ = u.merge() // As in refresh.
+	b, err := json.Marshal(u.byModel)
+	if err == nil {
+		err = datadir.Write(u.file, b)
+	}
+	if err != nil {
+		u.log.Warn("cannot write the usage of models; trying again", "file", u.file, "err", err)
+		u.scheduleFlush()
+		return
+	}
+	u.stored = b
+}
+
+// lockFile excludes other servers' flushes. It gives up after a second, because a server may hang with the lock.
+func (u *usage) lockFile() (unlock func()) {
+	for range 100 {
+		lock, err := fsutil.Lock(u.file, os.O_RDONLY, syscall.LOCK_EX|syscall.LOCK_NB)
+		if err == nil {
+			return func() { _ = lock.Close() }
+		}
+		if !errors.Is(err, syscall.EWOULDBLOCK) {
+			break
+		}
+		time.Sleep(10 * time.Millisecond)
+	}
+	return func() {}
+}
+
+// close prevents further writes, since the server is exiting.
+func (u *usage) close() {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	u.file = ""
+}
