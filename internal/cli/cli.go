@@ -127,11 +127,8 @@ func rootCmd(env *cmdenv.Env) *cobra.Command {
 	return root
 }
 
-// wrapArgErrors checks the arguments of all commands, and turns cobra's errors into usage errors that point to the help.
+// wrapArgErrors turns cobra's errors about arguments into usage errors that point to the help.
 func wrapArgErrors(c *cobra.Command) {
-	if c.Args == nil && c.HasParent() {
-		c.Args = cmdenv.CheckArgs
-	}
 	if check := c.Args; check != nil {
 		c.Args = func(c *cobra.Command, args []string) error {
 			if err := check(c, args); err != nil {
@@ -152,6 +149,7 @@ func versionCmd(env *cmdenv.Env) *cobra.Command {
 	return &cobra.Command{
 		Use:   "version",
 		Short: "Print the version",
+		Args:  cobra.NoArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
 			return env.PrintResult(map[string]string{"version": env.Version}, "gpupool %s", env.Version)
 		},

@@ -63,6 +63,7 @@ func completionCmd(env *cmdenv.Env) *cobra.Command {
 		Example: `  gpupool completion bash | sudo tee /etc/bash_completion.d/gpupool >/dev/null
   gpupool completion fish >~/.config/fish/completions/gpupool.fish
   gpupool completion zsh | sudo tee /usr/local/share/zsh/site-functions/_gpupool >/dev/null`,
+		Args: cobra.ExactArgs(1),
 		RunE: func(_ *cobra.Command, args []string) error {
 			return cmdenv.Usagef("unknown shell %q: use bash, fish, zsh or powershell", args[0])
 		},

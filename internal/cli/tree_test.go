@@ -35,6 +35,9 @@ func TestTree(t *testing.T) {
 		if len(c.Short) > 80 || strings.HasSuffix(c.Short, ".") || c.Short == "" {
 			t.Errorf("%s: the help of a command is one line of at most 80 characters, without a full stop: %q", c.CommandPath(), c.Short)
 		}
+		if c.Args == nil && c.HasParent() && !c.DisableFlagParsing && !strings.Contains(c.Use, "...") {
+			t.Errorf("%s accepts any number of arguments", c.CommandPath())
+		}
 		for line := range strings.Lines(c.Long + "\n" + c.Example) {
 			if len(line) > 101 {
 				t.Errorf("%s: a line of its help is longer than 100 characters: %s", c.CommandPath(), line)

@@ -16,6 +16,7 @@ func (a *app) revokeTokenAlias() *cobra.Command {
 	return &cobra.Command{
 		Use:   "revoke TOKEN",
 		Short: "The same as gpupool tokens remove",
+		Args:  cobra.ExactArgs(1),
 		RunE: a.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
 			if err := api.RevokeToken(ctx, args[0]); err != nil {
 				return err
@@ -29,6 +30,7 @@ func (a *app) tenantTokenAlias() *cobra.Command {
 	return &cobra.Command{
 		Use:   "token TENANT",
 		Short: "The same as gpupool tokens create --role tenant --expires never",
+		Args:  cobra.ExactArgs(1),
 		RunE: cmdenv.Query(a.Env, func(ctx context.Context, api *client.Client, args []string) (apitype.Token, error) {
 			return api.CreateTenantToken(ctx, args[0])
 		}, func(w io.Writer, t apitype.Token, _ bool) {
@@ -42,6 +44,7 @@ func (a *app) tenantRevokeAlias() *cobra.Command {
 	return &cobra.Command{
 		Use:   "revoke TENANT",
 		Short: "Revoke all tokens of a tenant",
+		Args:  cobra.ExactArgs(1),
 		RunE: a.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
 			if err := api.RevokeTenantTokens(ctx, args[0]); err != nil {
 				return err

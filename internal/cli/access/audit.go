@@ -20,6 +20,7 @@ func (a *app) auditCmd() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "audit",
 		Short: "Show the audit log",
+		Args:  cobra.NoArgs,
 		Example: `  gpupool audit --since 24h
   gpupool audit --tenant ann -o json | jq -r '[.at, .name, .operation, .status] | @csv'`,
 		RunE: a.WithClient(func(ctx context.Context, api *client.Client, _ []string) error {

@@ -38,6 +38,7 @@ func (a *app) tokenSet() *cobra.Command {
 	var limits apitype.TokenLimits
 	c := &cobra.Command{
 		Use:     "set TOKEN",
+		Args:    cobra.ExactArgs(1),
 		Short:   "Change the models and limits of an inference key",
 		Example: "  gpupool tokens set 3f0a9c21d4 --models chat,code --requests-per-minute 60",
 	}

@@ -22,6 +22,7 @@ func (a *app) loginCmd() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "login [URL]",
 		Short: "Log in to a remote server, and remember it",
+		Args:  cobra.MaximumNArgs(1),
 		Long: `Logs in at the server's OIDC provider with a code that you confirm in any browser, or asks for a
 token if it has none. The login is kept in ~/.config/gpupool, and refreshes itself.
 
@@ -132,6 +133,7 @@ func (a *app) logoutCmd() *cobra.Command {
 	return &cobra.Command{
 		Use:   "logout [URL]",
 		Short: "Forget the login to a server",
+		Args:  cobra.MaximumNArgs(1),
 		RunE: func(c *cobra.Command, args []string) error {
 			return login.DefaultFile().Update(func(all *login.Logins) error {
 				server, err := a.loginServer(args, *all)

@@ -20,6 +20,7 @@ func (a *app) openCmd() *cobra.Command {
 	return &cobra.Command{
 		Use:   "open",
 		Short: "Open the web UI in your browser, signed in",
+		Args:  cobra.NoArgs,
 		Long: `Opens the web UI, signed in as you, with a single-use link that is valid for five minutes. Without a
 browser, prints the link.`,
 		RunE: a.WithClient(func(ctx context.Context, api *client.Client, _ []string) error {

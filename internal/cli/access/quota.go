@@ -26,6 +26,7 @@ func (a *app) quotaCmd() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "quota [TENANT]",
 		Short: "Show or set tenants' quotas and fair-share weights",
+		Args:  cobra.MaximumNArgs(1),
 		Long: `Shows each tenant's usage and quotas. The quota limit (--limit) is a hard cap. The guaranteed quota
 (--guarantee) is lent to other tenants while it is unused, and reclaimed by preemption.`,
 		Example: `  gpupool quota
@@ -77,6 +78,7 @@ func (a *app) quotaSetCmd() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "set TENANT",
 		Short: "Set a tenant's quotas, creating the tenant if it does not exist",
+		Args:  cobra.ExactArgs(1),
 	}
 	flags := newQuotaFlags(c)
 	c.RunE = a.WithClient(func(ctx context.Context, api *client.Client, args []string) error {

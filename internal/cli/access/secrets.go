@@ -18,6 +18,7 @@ func (a *app) secretsCmd() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "secrets",
 		Short: "List or manage secrets, which tasks get as environment variables",
+		Args:  cobra.NoArgs,
 		Long: `Stores credentials for a tenant's tasks. A task names a secret (gpupool run --secret NAME) and
 gets it as an environment variable when it starts. Values never appear in the journal, logs, command
 lines or API responses.`,
@@ -30,6 +31,7 @@ lines or API responses.`,
 	set := &cobra.Command{
 		Use:   "set NAME",
 		Short: "Store a secret, read from standard input",
+		Args:  cobra.ExactArgs(1),
 		RunE: a.withTenant(&tenant, func(ctx context.Context, api *client.Client, tenant string, args []string) error {
 			value, err := a.readSecret(raw)
 			if err != nil {
@@ -55,7 +57,7 @@ lines or API responses.`,
 			}
 		})
 	})
-	c.AddCommand(set, cmdenv.RemoveCmd("NAME", "Delete a secret; running tasks keep its value",
+	c.AddCommand(set, cmdenv.RemoveCmd("NAME", "Delete a secret; running tasks keep its value", cobra.ExactArgs(1),
 		a.withTenant(&tenant, func(ctx context.Context, api *client.Client, tenant string, args []string) error {
 			if err := api.DeleteSecret(ctx, tenant, args[0]); err != nil {
 				return err

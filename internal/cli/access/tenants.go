@@ -27,8 +27,8 @@ func Commands(env *cmdenv.Env) []*cobra.Command {
 	tenants := a.tenantsCmd()
 	audit := a.auditCmd()
 	// The subcommands of earlier releases remain as hidden aliases.
-	secrets.AddCommand(cmdenv.Hidden(cmdenv.AliasOfParent(secrets, "list"))...)
-	tokens.AddCommand(cmdenv.Hidden(cmdenv.AliasOfParent(tokens, "list"), a.revokeTokenAlias())...)
+	secrets.AddCommand(cmdenv.Hidden(cmdenv.AliasOfParent(secrets, "list", cobra.NoArgs))...)
+	tokens.AddCommand(cmdenv.Hidden(cmdenv.AliasOfParent(tokens, "list", cobra.NoArgs), a.revokeTokenAlias())...)
 	tenants.AddCommand(cmdenv.Hidden(a.tenantTokenAlias(), a.tenantRevokeAlias())...)
 	audit.AddCommand(cmdenv.Hidden(a.auditExportAlias())...)
 	return []*cobra.Command{tenants, a.quotaCmd(), tokens, secrets, audit, a.loginCmd(), a.logoutCmd(), a.openCmd()}
@@ -38,6 +38,7 @@ func (a *app) tenantsCmd() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "tenants",
 		Short: "List, create, change or remove tenants",
+		Args:  cobra.NoArgs,
 		RunE:  cmdenv.Query(a.Env, fetchTenants, a.tenantTable),
 	}
 	c.AddCommand(
@@ -90,6 +91,7 @@ func (a *app) tenantCreateOrSetCmd(name, short string, create bool) *cobra.Comma
 	c := &cobra.Command{
 		Use:   name + " TENANT",
 		Short: short,
+		Args:  cobra.ExactArgs(1),
 		RunE: a.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
 			current, err := api.Tenant(ctx, args[0])
 			exists := err == nil

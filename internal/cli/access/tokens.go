@@ -22,6 +22,7 @@ func (a *app) tokensCmd() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "tokens",
 		Short: "List or manage API tokens",
+		Args:  cobra.NoArgs,
 		Example: `  gpupool tokens create --role tenant --tenant ann --name ci --expires 30d
   gpupool tokens create --role inference --name wiki --models chat --tokens-per-minute 50000
   gpupool tokens create --key-file old.key --name editor
@@ -32,7 +33,7 @@ func (a *app) tokensCmd() *cobra.Command {
 			return api.Tokens(ctx)
 		}, a.tokenTable),
 	}
-	c.AddCommand(a.tokenCreate(), a.tokenSet(), a.tokenRotate(), cmdenv.RemoveCmd("TOKEN...", "Revoke tokens",
+	c.AddCommand(a.tokenCreate(), a.tokenSet(), a.tokenRotate(), cmdenv.RemoveCmd("TOKEN...", "Revoke tokens", cobra.MinimumNArgs(1),
 		a.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
 			for _, id := range args {
 				if err := api.RevokeToken(ctx, id); err != nil {
@@ -111,6 +112,7 @@ func (a *app) tokenCreate() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "create",
 		Short: "Create a token, which is shown only once",
+		Args:  cobra.NoArgs,
 	}
 	f := c.Flags()
 	c.RunE = a.WithClient(func(ctx context.Context, api *client.Client, _ []string) error {
@@ -166,6 +168,7 @@ func (a *app) tokenRotate() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "rotate TOKEN",
 		Short: "Rotate a token; the old value stays valid for an overlap period",
+		Args:  cobra.ExactArgs(1),
 		Long: `Issues a new secret for a token and keeps its ID, role and name. The ID admin means the admin token
 in the server's data directory, whose file is rewritten.`,
 		RunE: a.WithClient(func(ctx context.Context, api *client.Client, args []string) error {

@@ -44,13 +44,13 @@ func (h Host) Commands(env *cmdenv.Env) []*cobra.Command {
 	// named flag, so "config schema" means "config --schema". DetachAs takes its group apart, so it gets a fresh one.
 	service.AddCommand(cmdenv.Hidden(cmdenv.DetachAs(a.serviceCmd(), "remove", "uninstall"), a.serviceStatusAlias())...)
 	config.AddCommand(preferExistingFile(cmdenv.Hidden(
-		cmdenv.AliasOfParent(config, "check FILE"),
-		cmdenv.AliasOfParent(config, "example"),
-		cmdenv.AliasOfParent(config, "schema", "schema"),
+		cmdenv.AliasOfParent(config, "check FILE", cobra.ExactArgs(1)),
+		cmdenv.AliasOfParent(config, "example", cobra.NoArgs),
+		cmdenv.AliasOfParent(config, "schema", cobra.NoArgs, "schema"),
 		a.rulesAlias(config)))...)
 	journal.AddCommand(preferExistingFile(cmdenv.Hidden(
-		cmdenv.AliasOfParent(journal, "verify [ADDRESS]"),
-		cmdenv.AliasOfParent(journal, "inspect [ADDRESS]", "facts"),
+		cmdenv.AliasOfParent(journal, "verify [ADDRESS]", cobra.MaximumNArgs(1)),
+		cmdenv.AliasOfParent(journal, "inspect [ADDRESS]", cobra.MaximumNArgs(1), "facts"),
 		a.compactAlias()))...)
 	return []*cobra.Command{a.serveCmd(), a.doctorCmd(), service, config, a.backupCmd(), a.restoreCmd(), journal}
 }

@@ -15,7 +15,7 @@ import (
 // parent. For example, "gpupool config rules" reads the file ./rules if it exists, and otherwise runs the alias.
 func preferExistingFile(aliases []*cobra.Command) []*cobra.Command {
 	for _, c := range aliases {
-		run := c.RunE
+		check, run := c.Args, c.RunE
 		isFile := func(args []string) bool {
 			info, err := os.Stat(c.Name())
 			// Ignore an empty file, because the shell creates one before it runs "config example >example".
@@ -25,7 +25,7 @@ func preferExistingFile(aliases []*cobra.Command) []*cobra.Command {
 			if isFile(args) {
 				return nil
 			}
-			return cmdenv.CheckArgs(c, args)
+			return check(c, args)
 		}
 		c.RunE = func(c *cobra.Command, args []string) error {
 			if isFile(args) {
@@ -40,7 +40,7 @@ func preferExistingFile(aliases []*cobra.Command) []*cobra.Command {
 // rulesAlias returns the legacy command "config rules [FILE]". FILE is still accepted and validated for compatibility,
 // but does not affect the output.
 func (a *app) rulesAlias(config *cobra.Command) *cobra.Command {
-	c := cmdenv.AliasOfParent(config, "rules [FILE]", "rules")
+	c := cmdenv.AliasOfParent(config, "rules [FILE]", cobra.MaximumNArgs(1), "rules")
 	c.PreRunE = func(_ *cobra.Command, args []string) (err error) {
 		if len(args) > 0 {
 			_, err = a.loadConfig(args[0])
@@ -54,6 +54,7 @@ func (a *app) compactAlias() *cobra.Command {
 	return &cobra.Command{
 		Use:   "compact [ADDRESS]",
 		Short: "Store a snapshot now and drop the records before it",
+		Args:  cobra.MaximumNArgs(1),
 		RunE: func(c *cobra.Command, args []string) error {
 			return a.runJournal(c, JournalOptions{Operation: JournalCompact}, args, func(w io.Writer, r JournalReport) {
 				fmt.Fprintf(w, "%s has a snapshot at record %d; %d records were dropped\n", r.Journal, r.LastSeq, r.Records)
@@ -67,6 +68,7 @@ func (a *app) serviceStatusAlias() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "status",
 		Short: "Show whether the service is installed, enabled and active",
+		Args:  cobra.NoArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
 			installer := a.installer(false /* dryRun */)
 			unit, err := s.unit(a, installer.InstalledUnit())

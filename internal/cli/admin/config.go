@@ -17,6 +17,7 @@ func (a *app) configCmd() *cobra.Command {
 		Example: `  gpupool config >gpupool.yaml        every key with its default and description
   gpupool config gpupool.yaml         validate a file
   gpupool config --rules >/etc/prometheus/gpupool.rules.yml`,
+		Args: cobra.MaximumNArgs(1),
 		RunE: func(_ *cobra.Command, args []string) error {
 			switch {
 			case schema:

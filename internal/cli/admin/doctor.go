@@ -37,6 +37,7 @@ func (a *app) doctorCmd() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "doctor",
 		Short: "Check this machine's GPUs and setup, and suggest fixes",
+		Args:  cobra.NoArgs,
 		Long: `Check the driver, what each GPU can do (MIG, MPS, checkpointing, NVLink), containers, cgroups,
 privileges, the clock, the disk and the server. Each check is ok, warn or fail, followed by the
 commands that fix it. Run it as the user who runs the server. It changes nothing, except that it

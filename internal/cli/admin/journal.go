@@ -63,6 +63,7 @@ func (a *app) journalCmd() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "journal [ADDRESS]",
 		Short: "Verify, inspect, export or import the journal",
+		Args:  cobra.MaximumNArgs(1),
 		Long: `Verifies the journal, which holds all durable state: checksums, order, replay and invariants.
 
 ADDRESS is a file (journal.db, or an export), a data directory, or the URL of a shared journal such
@@ -165,6 +166,7 @@ func (a *app) backupCmd() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "backup FILE",
 		Short: "Back up the server's data while it runs",
+		Args:  cobra.ExactArgs(1),
 		Long: `Writes one archive with the journal, tasks' environments, scripts and logs, secrets, tokens, model
 usage and the audit log. Only its owner can read it. With - as FILE, it goes to standard output.
 
@@ -192,6 +194,7 @@ func (a *app) restoreCmd() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "restore FILE",
 		Short: "Replace the server's data with a backup",
+		Args:  cobra.ExactArgs(1),
 		Long: `Checks an archive of gpupool backup, preempts the tasks that still run, and replaces the server's
 data. What it replaces is kept in the data directory. Stop all servers first. A FILE of - is
 standard input.`,

@@ -96,6 +96,7 @@ func (a *app) serveCmd() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "serve",
 		Short: "Run the server",
+		Args:  cobra.NoArgs,
 		Long: `Runs the scheduler, the API and the model endpoint. Tasks keep running when the server stops, and
 are reattached when it starts. SIGHUP reloads the tenants and models of the configuration file.`,
 		Example: `  gpupool serve

@@ -133,6 +133,7 @@ func (a *app) serviceInstallCmd() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "install",
 		Short: "Install and start the service, or upgrade it",
+		Args:  cobra.NoArgs,
 		Long: `Runs the checks of gpupool doctor and reports any problems.
 Writes ` + systemd.UnitFile + `, ` + serviceConfig + ` (if missing) and the data
 directory (` + serviceData + `, or --data), then enables and starts the service. It also adds
@@ -209,7 +210,7 @@ func (a *app) install(ctx context.Context, s serviceFlags) error {
 func (a *app) serviceRemoveCmd() *cobra.Command {
 	var dryRun, cluster, preempt bool
 	var kubeconfig string
-	c := cmdenv.RemoveCmd("", "Stop the service and remove its unit", func(c *cobra.Command, _ []string) error {
+	c := cmdenv.RemoveCmd("", "Stop the service and remove its unit", cobra.NoArgs, func(c *cobra.Command, _ []string) error {
 		if cluster {
 			return a.leaveCluster(c.Context(), kubeconfig)
 		}

@@ -44,10 +44,11 @@ func DetachAs(group *cobra.Command, name, alias string) *cobra.Command {
 }
 
 // AliasOfParent returns a subcommand that runs its parent with the named boolean flags set to true.
-func AliasOfParent(parent *cobra.Command, use string, boolFlags ...string) *cobra.Command {
+func AliasOfParent(parent *cobra.Command, use string, args cobra.PositionalArgs, boolFlags ...string) *cobra.Command {
 	c := &cobra.Command{
 		Use:   use,
 		Short: "The same as gpupool " + strings.Join(append([]string{parent.Name()}, boolFlags...), " --"),
+		Args:  args,
 	}
 	c.Flags().AddFlagSet(parent.LocalNonPersistentFlags())
 	c.RunE = func(c *cobra.Command, args []string) error {
@@ -59,21 +60,6 @@ func AliasOfParent(parent *cobra.Command, use string, boolFlags ...string) *cobr
 		return parent.RunE(c, args)
 	}
 	return c
-}
-
-// CheckArgs checks the number of arguments against the command's usage line, such as "fetch TASK [DIR]" or
-// "wait TASK...". It applies to every command that has no check of its own.
-func CheckArgs(c *cobra.Command, args []string) error {
-	usage, _, _ := strings.Cut(strings.Replace(c.Use, " [flags]", "", 1), " --")
-	most := strings.Count(usage, " ")
-	least := most - strings.Count(usage+" ", "] ")
-	switch {
-	case most == 0:
-		return cobra.NoArgs(c, args)
-	case strings.Contains(usage, "..."):
-		most = len(args)
-	}
-	return cobra.RangeArgs(least, most)(c, args)
 }
 
 // CompleteFlagValues lets the shell complete a flag with fixed values.
@@ -133,14 +119,14 @@ func AddFlagAliases(c *cobra.Command, pairs string) {
 
 // GroupCmd returns a command that only groups subcommands.
 func GroupCmd(use, short string, commands ...*cobra.Command) *cobra.Command {
-	c := &cobra.Command{Use: use, Short: short, RunE: func(c *cobra.Command, _ []string) error { return c.Help() }}
+	c := &cobra.Command{Use: use, Short: short, Args: cobra.NoArgs, RunE: func(c *cobra.Command, _ []string) error { return c.Help() }}
 	c.AddCommand(commands...)
 	return c
 }
 
 // RemoveCmd returns a command named remove, with the aliases that all such commands have.
-func RemoveCmd(use, short string, run func(*cobra.Command, []string) error) *cobra.Command {
-	return &cobra.Command{Use: strings.TrimSpace("remove " + use), Aliases: []string{"rm", "delete"}, Short: short, RunE: run}
+func RemoveCmd(use, short string, args cobra.PositionalArgs, run func(*cobra.Command, []string) error) *cobra.Command {
+	return &cobra.Command{Use: strings.TrimSpace("remove " + use), Aliases: []string{"rm", "delete"}, Short: short, Args: args, RunE: run}
 }
 
 // Hidden hides commands from help and completion, and returns them. It is for command names of earlier releases, which
@@ -165,7 +151,7 @@ func Query[T any](env *Env, fetch func(ctx context.Context, api *client.Client, 
 
 // RemoveNamed returns the remove command for a kind of object that has a name.
 func (env *Env) RemoveNamed(kind, use, short string, remove func(*client.Client, context.Context, string) error) *cobra.Command {
-	return RemoveCmd(use, short, env.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
+	return RemoveCmd(use, short, cobra.ExactArgs(1), env.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
 		if err := remove(api, ctx, args[0]); err != nil {
 			return err
 		}

@@ -29,6 +29,7 @@ func (a *app) assessCmd() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "assess --prometheus URL | --csv FILE",
 		Short: "Analyse a site's GPU utilisation and estimate the savings of pooling",
+		Args:  cobra.NoArgs,
 		Long: `Reads GPU metrics from a Prometheus that scrapes dcgm-exporter, or from a CSV file. Reports how much
 GPU time was unallocated, idle or used, which workloads held idle GPUs, and how many GPUs the same
 work would need with unallocated GPUs returned, idle pods parked, MIG slices and sharing. It needs

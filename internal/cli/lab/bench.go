@@ -33,6 +33,7 @@ func (a *app) benchPackingCmd() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "packing --trace DIR",
 		Short: "Measure GPU allocation rate, compared with published results",
+		Args:  cobra.NoArgs,
 		Long: `Reproduces the experiment of Weng et al., "Beware of Fragmentation" (USENIX ATC '23): a cluster is
 offered tasks that request 1.3 times its GPUs. No task ends, and tasks that do not fit are dropped.
 The result is the final share of GPUs allocated: by gpupool's placement, by the published policies
@@ -91,6 +92,7 @@ func (a *app) benchMIGCmd() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "mig",
 		Short: "Measure the rejection rate of MIG requests, compared with other policies",
+		Args:  cobra.NoArgs,
 		Long: `Offers streams of MIG requests to gpupool's placement and to the policies of other projects, and
 counts the requests that do not fit. Arrivals and run times are random, a request that does not fit
 at once is dropped, and all policies get the same streams.
@@ -123,6 +125,7 @@ func (a *app) benchEngineCmd() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "engine",
 		Short: "Measure placement throughput at several cluster sizes",
+		Args:  cobra.NoArgs,
 		Long: `Measures on one core, with hosts of 8 H100s: placements per second, the memory that the state
 needs, the time to choose preemption victims for an 8-GPU task on a full cluster, and the time to
 find that a gang of 80 GPUs does not fit.
@@ -165,6 +168,7 @@ func (a *app) benchQueueCmd() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "queue --trace PATH",
 		Short: "Measure queue wait under gpupool's policy and five others",
+		Args:  cobra.NoArgs,
 		Long: `Replays real traces through the production engine, on fake hardware in virtual time, under six
 policies: FIFO, FIFO with backfill, fair share, least attained service, shortest job first with an
 oracle, and gpupool's own. All get the same tasks, cluster and start-up costs, and none may drop
@@ -204,6 +208,7 @@ func (a *app) benchElasticCmd() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "elastic",
 		Short: "Measure the GPUs saved by lending idle ones, and what it costs",
+		Args:  cobra.NoArgs,
 		Long: `Replays workloads with mostly idle GPUs through the production engine, on fake hardware in virtual
 time: a model market, notebooks that lend to training, a company's silos, and training with
 published utilisation. Each runs once partitioned, and once pooled on the fewest GPUs that suffice.
@@ -232,6 +237,7 @@ func (a *app) benchKubernetesCmd() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "kubernetes",
 		Short: "Measure pod scheduling throughput with and without gpupool",
+		Args:  cobra.NoArgs,
 		Long: `Starts a real Kubernetes control plane on this machine, with simulated nodes of 8 GPUs, and measures
 how many pods per second go from creation to a node: with kube-scheduler alone, and through
 gpupool's queue, for bare pods and for those of Jobs. It then fills the cluster and
@@ -273,6 +279,7 @@ func (a *app) benchSimulateCmd() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "simulate",
 		Short: "Measure the simulator's throughput on generated tasks",
+		Args:  cobra.NoArgs,
 		Long: `Generates tasks for several clusters and simulates each cluster on one core, with the engine that
 the server uses. The journal, the API, real processes and real GPUs are not measured.`,
 		PreRunE: func(*cobra.Command, []string) error {

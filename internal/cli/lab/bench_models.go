@@ -23,6 +23,7 @@ func (a *app) benchModelsCmd() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "models",
 		Short: "Measure how many GPUs a set of rarely used language models needs",
+		Args:  cobra.NoArgs,
 		Long: `Simulates many models on few GPUs with the production model scheduler, and finds the fewest GPUs for
 95 % good requests and for 90 % SLO attainment. The baselines get the same requests: a GPU for each
 model, static packing, LRU swapping, swapping between requests, and Aegaeon's policy (SOSP '25). A

@@ -27,6 +27,7 @@ func (a *app) loadtestCmd() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "loadtest",
 		Short: "Load test a model or task submission, with MLPerf's LoadGen scenarios",
+		Args:  cobra.NoArgs,
 		Long: `With --model, streams chat completions and measures time to first token (TTFT) and time per output
 token (TPOT):
 

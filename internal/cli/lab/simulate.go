@@ -77,6 +77,7 @@ func (a *app) simulateCmd() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "simulate --trace PATH",
 		Short: "Replay a trace with static and pooled allocation, and compare them",
+		Args:  cobra.NoArgs,
 		Long: `Replays a trace through the production engine in virtual time, once with static allocation (whole,
 exclusive GPUs) and once pooled (the smallest slice that fits).
 
@@ -116,6 +117,7 @@ func (a *app) stormCmd() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "storm",
 		Short: "Run deterministic fault simulations and check the invariants",
+		Args:  cobra.NoArgs,
 		Long: `Simulates a pool from a seed, on fake hardware in virtual time, with the production engine, journal
 writer and site. Injected faults: server crashes, torn journal writes, unreachable drivers and
 runners, late, duplicated and reordered messages, clock jumps, and hosts and GPUs that come and go.

@@ -32,7 +32,7 @@ func Commands(env *cmdenv.Env) []*cobra.Command {
 	// exec is a copy of "lease run", made by building the command tree again and renaming its run subcommand.
 	exec := cmdenv.DetachAs(a.leaseCmd(), "run", "exec")
 	exec.Flags().SetInterspersed(true)
-	list := cmdenv.AliasOfParent(lease, "list")
+	list := cmdenv.AliasOfParent(lease, "list", cobra.NoArgs)
 	list.Aliases = []string{"ls"}
 	lease.AddCommand(cmdenv.Hidden(list, exec)...)
 	return []*cobra.Command{lease}
@@ -42,6 +42,7 @@ func (a *app) leaseCmd() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "lease",
 		Short: "List or manage leases: GPUs allocated to programs that you start yourself",
+		Args:  cobra.NoArgs,
 		Long: `A lease allocates GPUs or slices to a program that gpupool does not run. It expires unless it is
 renewed. Its epoch is a fencing token: it changes whenever the lease is granted again.`,
 		Example: `  gpupool lease                                         list active leases
@@ -111,6 +112,7 @@ func (a *app) leaseAcquire() *cobra.Command {
 	c := &cobra.Command{
 		Use:     "acquire",
 		Short:   "Request GPUs and wait until they are allocated",
+		Args:    cobra.NoArgs,
 		PreRunE: func(*cobra.Command, []string) error { return s.validate() },
 		RunE: a.WithClient(func(ctx context.Context, api *client.Client, _ []string) error {
 			l, err := a.acquire(ctx, api, &s, !noWait)
@@ -184,6 +186,7 @@ func (a *app) leaseRun() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "run [flags] COMMAND [ARG...]",
 		Short: "Run a local command under a lease that is renewed while it runs",
+		Args:  cobra.MinimumNArgs(1),
 		PreRunE: func(*cobra.Command, []string) error {
 			if err := s.validate(); err != nil {
 				return err
@@ -212,6 +215,7 @@ func (a *app) leaseRenew() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "renew [LEASE]",
 		Short: "Renew a lease, report its load, and check for preemption",
+		Args:  cobra.MaximumNArgs(1),
 		Long: `Renews a lease. Fails with the reason and the deadline once the lease is being preempted or is lost.
 Inside gpupool run or gpupool lease run, LEASE defaults to the program's own.`,
 		Example: "  while gpupool lease renew --load $(how-busy); do sleep 20; done",
@@ -264,6 +268,7 @@ func (a *app) leaseRelease() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "release LEASE --epoch N",
 		Short: "Release a lease",
+		Args:  cobra.ExactArgs(1),
 		RunE: a.OnTask(func(ctx context.Context, api *client.Client, id uint64) error {
 			if err := api.ReleaseLease(ctx, id, epoch); err != nil {
 				return err

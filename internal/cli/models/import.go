@@ -50,6 +50,7 @@ func (a *app) modelImport() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "import FILE",
 		Short: "Add the models of a llama-swap configuration",
+		Args:  cobra.ExactArgs(1),
 		Long: `Adds each model of a llama-swap configuration with its command, macros, aliases, environment, TTL,
 health path and request filters, and lists every setting that was dropped or changed.
 

@@ -19,6 +19,7 @@ func (a *app) modelLoad() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "load NAME",
 		Short: "Start or wake a model, and wait until it is ready",
+		Args:  cobra.ExactArgs(1),
 		Long: `Starts or wakes a model as a request would, and shows its engine's output until it is ready. It
 also tries a failed model again at once. The model may sleep later; --pinned keeps it awake.`,
 		RunE: a.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
@@ -107,7 +108,6 @@ func (a *app) modelUnload() *cobra.Command {
 	var all, detach bool
 	c := &cobra.Command{
 		Use: "unload {NAME... | --all}", Short: "Stop a model's engines once their requests have finished",
-		Args: cobra.ArbitraryArgs,
 		Long: `Stops a model's engines and frees their GPU and host memory. Running requests finish first. The
 model stays defined, and its next request starts it again.`,
 		RunE: a.WithClient(func(ctx context.Context, api *client.Client, names []string) error {
@@ -174,6 +174,7 @@ func (a *app) modelLogs() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "logs NAME",
 		Short: "Print the output of a model's engines",
+		Args:  cobra.ExactArgs(1),
 		Long:  `Prints what a model's engines wrote, including those that have failed or stopped recently.`,
 		RunE: a.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
 			logs, err := api.ModelLogs(ctx, args[0], int(tail), follow)

@@ -31,6 +31,7 @@ func (a *app) modelsCmd() *cobra.Command {
 		Use:     "models",
 		Aliases: []string{"model"},
 		Short:   "Serve models behind one OpenAI-compatible endpoint",
+		Args:    cobra.NoArgs,
 		Long: `Models share the pool's GPUs behind one OpenAI-compatible endpoint at the server's address. As many
 are awake on a GPU as fit in its memory; the others sleep in host memory or are cold.
 
@@ -164,6 +165,7 @@ func (a *app) modelShow() *cobra.Command {
 	return &cobra.Command{
 		Use:   "show NAME",
 		Short: "Show a model's state, definition and usage",
+		Args:  cobra.ExactArgs(1),
 		RunE: cmdenv.Query(a.Env, func(ctx context.Context, api *client.Client, args []string) (apitype.Model, error) {
 			return api.Model(ctx, args[0])
 		}, showModel),

@@ -20,6 +20,7 @@ func (a *app) modelRequests() *cobra.Command {
 	return &cobra.Command{
 		Use:   "requests",
 		Short: "Show the request log, and where each request's time went",
+		Args:  cobra.NoArgs,
 		Long: `Shows the last 100 requests of the past day. With -o csv or json it prints the whole log, which
 gpupool lab plan reads. A tenant sees only its own requests. Prompts and answers are never logged.
 

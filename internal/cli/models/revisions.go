@@ -26,6 +26,7 @@ func latestRevision(m apitype.Model) (r apitype.ModelHistoryEntry) {
 func (a *app) modelHistory() *cobra.Command {
 	return &cobra.Command{
 		Use:   "history NAME",
+		Args:  cobra.ExactArgs(1),
 		Short: "List a model's last ten revisions",
 		Long: `Lists a model's revisions, and marks the one that is served. A revision is untried until an engine
 has run it, started once one has passed its health check, proven once one has answered, and failed
@@ -69,6 +70,7 @@ func (a *app) modelUndo() *cobra.Command {
 	var wait bool
 	c := &cobra.Command{
 		Use:   "undo NAME",
+		Args:  cobra.ExactArgs(1),
 		Short: "Return to an earlier revision of a model",
 		Long: `Rolls out an earlier revision under a new number, with its script and configuration file as they
 were. Settings that apply at once, such as aliases and --for, stay as they are. Weights are not
@@ -98,6 +100,7 @@ func (a *app) modelRestart() *cobra.Command {
 	var wait bool
 	c := &cobra.Command{
 		Use:   "restart NAME",
+		Args:  cobra.ExactArgs(1),
 		Short: "Replace a model's engines without losing requests",
 		Long: `Rolls out the model's definition as a new revision: its program, files and secrets are read again,
 and its memory is measured anew. The old engine serves until the new one answers.`,
@@ -121,6 +124,7 @@ func (a *app) reportRevision(ctx context.Context, api *client.Client, m apitype.
 func (a *app) modelExport() *cobra.Command {
 	return &cobra.Command{
 		Use:   "export",
+		Args:  cobra.NoArgs,
 		Short: "Print all models as the models: of a configuration file",
 		Long: `Prints each model's source or command and its settings, without any change that has failed.
 Secrets are named, and values that look like secrets are left out with a warning.`,

@@ -25,6 +25,7 @@ func (a *app) modelUsage() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "usage",
 		Short: "Show requests and tokens by key, tenant or model",
+		Args:  cobra.NoArgs,
 		Long: `Shows the totals of all requests so far, also those of revoked keys and removed models.
 With --since it adds up the request log, which holds about a million requests.
 The format may be csv too.`,

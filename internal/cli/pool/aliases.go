@@ -18,6 +18,7 @@ func (a *app) setModeAlias() *cobra.Command {
 	return &cobra.Command{
 		Use:   "set-mode POOL MODE",
 		Short: "The same as gpupool pools set POOL --mode MODE",
+		Args:  cobra.ExactArgs(2),
 		RunE: a.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
 			return a.setMode(ctx, api, args[0], args[1])
 		}),
@@ -93,6 +94,7 @@ func (a *app) lendingAlias() *cobra.Command {
 	return &cobra.Command{
 		Use:   "lending",
 		Short: "List what pools have lent to each other; see also gpupool pools",
+		Args:  cobra.NoArgs,
 		RunE: a.WithClient(func(ctx context.Context, api *client.Client, _ []string) error {
 			pools, err := api.Pools(ctx)
 			if err != nil {

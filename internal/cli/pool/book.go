@@ -23,6 +23,7 @@ func (a *app) bookCmd() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "book [GPUS]",
 		Short: "Reserve GPUs in advance, or list bookings",
+		Args:  cobra.MaximumNArgs(1),
 		Long: `Creates a booking, an advance reservation of GPUs for your tenant. Your tasks then use the
 booked GPUs. Other tenants' tasks that are still on them are warned an hour ahead and preempted when
 it starts. Booked GPUs that stay unused are released. Without GPUS, lists all bookings.`,
@@ -50,7 +51,7 @@ it starts. Booked GPUs that stay unused are released. Without GPUS, lists all bo
 		}
 		return a.book(ctx, api, args[0], spec)
 	})
-	c.AddCommand(cmdenv.RemoveCmd("BOOKING...", "Cancel bookings", a.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
+	c.AddCommand(cmdenv.RemoveCmd("BOOKING...", "Cancel bookings", cobra.MinimumNArgs(1), a.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
 		for _, text := range args {
 			id, err := strconv.ParseUint(text, 10, 63)
 			if err != nil {

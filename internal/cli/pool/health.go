@@ -151,6 +151,7 @@ func (a *app) gpuActionCmd(short, long string, x *gpuAction) *cobra.Command {
 		Use:   x.verb + " GPU...",
 		Short: short,
 		Long:  long,
+		Args:  cobra.MinimumNArgs(1),
 		RunE: a.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
 			return a.applyAction(ctx, api, args, x)
 		}),

@@ -28,6 +28,7 @@ func (a *app) poolSetCmd() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "set POOL --mode MODE",
 		Short: "Set a pool's mode: " + strings.Join(modes(), ", "),
+		Args:  cobra.ExactArgs(1),
 		Long: `Sets a pool's mode. This overrides the configuration file until the mode in that file changes.
 Running tasks keep their allocation, and parked tasks stay parked until they are woken.
 

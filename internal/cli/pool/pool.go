@@ -32,6 +32,7 @@ func (a *app) gpusCmd() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "gpus",
 		Short: "List GPUs with their tasks, health and capabilities",
+		Args:  cobra.NoArgs,
 		Long: `List the GPUs. SLOTS has one cell for each MIG memory slice: a letter is a slice, which HOLDERS
 names, and a dot is free. A whole GPU is a solid bar, and shares fill the bar in proportion.
 
@@ -85,6 +86,7 @@ func (a *app) hostsCmd() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "hosts",
 		Short: "List hosts with their free GPUs, CPUs and memory",
+		Args:  cobra.NoArgs,
 		RunE: cmdenv.Query(a.Env, func(ctx context.Context, api *client.Client, _ []string) ([]apitype.Host, error) {
 			return client.All(api.Hosts(ctx))
 		}, a.hostTable),
@@ -119,6 +121,7 @@ func (a *app) poolsCmd() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "pools",
 		Short: "List pools, or change one",
+		Args:  cobra.NoArgs,
 		RunE: cmdenv.Query(a.Env, func(ctx context.Context, api *client.Client, _ []string) ([]apitype.Pool, error) {
 			return api.Pools(ctx)
 		}, a.poolTable),

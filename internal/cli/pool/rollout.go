@@ -20,6 +20,7 @@ func (a *app) rolloutCmd() *cobra.Command {
 	status := &cobra.Command{
 		Use:   "status",
 		Short: "Show the running rollout, else the last one",
+		Args:  cobra.NoArgs,
 		RunE: cmdenv.Query(a.Env, func(ctx context.Context, api *client.Client, _ []string) (apitype.Rollout, error) {
 			return api.Rollout(ctx)
 		}, rolloutText),
@@ -28,6 +29,7 @@ func (a *app) rolloutCmd() *cobra.Command {
 	stop := &cobra.Command{
 		Use:   "stop",
 		Short: "Stop the rollout and roll back its changes",
+		Args:  cobra.NoArgs,
 		RunE: cmdenv.Query(a.Env, func(ctx context.Context, api *client.Client, _ []string) (apitype.Rollout, error) {
 			return api.StopRollout(ctx, keep)
 		}, rolloutText),
@@ -47,6 +49,7 @@ func (a *app) rolloutStartCmd() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "start",
 		Short: "Start a rollout",
+		Args:  cobra.NoArgs,
 		Example: `  gpupool rollout start --pools a,b
   gpupool rollout start --pool a --tenants x,y --step 2h`,
 		PreRunE: func(*cobra.Command, []string) error {

@@ -138,6 +138,7 @@ func (a *app) rayRun() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "run [flags] COMMAND [ARG...]",
 		Short: "Run a Ray script in a cluster that stops when the script exits",
+		Args:  cobra.MinimumNArgs(1),
 		Example: `  gpupool ray run python3 train.py
   gpupool ray run --max 4 --slice 1/7 python3 tune.py
   gpupool ray run -d --name sweep python3 tune.py
@@ -203,6 +204,7 @@ func (a *app) rayAttach() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "attach [flags] ADDRESS",
 		Short: "Autoscale an existing Ray cluster with the pool's GPUs",
+		Args:  cobra.ExactArgs(1),
 		Long: `Autoscales a cluster that you started yourself, until Ctrl-C. Start its head without Ray's monitor:
   ray get-auth-token --generate       once, from Ray 2.61 on
   RAY_enable_autoscaler_v2=1 ray start --head --num-gpus=0 --no-monitor`,
@@ -221,6 +223,7 @@ func (a *app) rayUp() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "up [flags] [NAME]",
 		Short: "Start a long-lived Ray cluster and print how to connect",
+		Args:  cobra.MaximumNArgs(1),
 		RunE: a.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
 			if len(args) > 0 {
 				_ = r.forwarded.Set("name", args[0]) // A string flag takes any value.
@@ -304,6 +307,7 @@ func (a *app) rayStatus() *cobra.Command {
 	return &cobra.Command{
 		Use:   "status [NAME]",
 		Short: "Show Ray clusters with their running and pending workers",
+		Args:  cobra.MaximumNArgs(1),
 		RunE: a.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
 			heads, err := rayHeads(ctx, api, "", strings.Join(args, ""))
 			if err != nil {
@@ -334,6 +338,7 @@ func (a *app) rayDown() *cobra.Command {
 	return &cobra.Command{
 		Use:   "down NAME",
 		Short: "Stop a Ray cluster and its workers",
+		Args:  cobra.ExactArgs(1),
 		RunE: a.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
 			heads, err := tenantHeads(ctx, api, "", args[0])
 			if err != nil {
@@ -383,6 +388,7 @@ func (a *app) rayWorker() *cobra.Command {
 		Use:    "worker",
 		Short:  "Run a Ray worker",
 		Hidden: true,
+		Args:   cobra.NoArgs,
 		RunE: a.WithClient(func(ctx context.Context, api *client.Client, _ []string) error {
 			x.API = api
 			return cmdenv.ExitWith(x.Run(ctx))

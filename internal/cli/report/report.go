@@ -61,6 +61,7 @@ func (a *app) reportCmd() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "report",
 		Short: "Report savings: GPU hours, peak GPUs, idle time and cost",
+		Args:  cobra.NoArgs,
 		Long: `Compares the GPU time that was allocated with what static allocation would have needed for the same
 tasks: whole GPUs for a task's entire run, even while idle or parked. Time without utilisation
 samples is shown as unknown and is left out of the idle percentages.

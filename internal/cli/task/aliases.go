@@ -50,6 +50,7 @@ func (a *app) getAlias() *cobra.Command {
 	return &cobra.Command{
 		Use:   "get TASK",
 		Short: "Show a task's fields; see also gpupool show",
+		Args:  cobra.ExactArgs(1),
 		RunE: a.OnTask(func(ctx context.Context, api *client.Client, id uint64) error {
 			t, err := api.Task(ctx, id)
 			if err != nil {

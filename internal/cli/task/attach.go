@@ -28,6 +28,7 @@ func (a *app) attachCmd() *cobra.Command {
 		Use: "attach TASK", Short: "Attach to a running task's output and terminal",
 		Long: `Streams a task's output, and connects your terminal if the task has one (run -it). Ctrl-p Ctrl-q
 detaches and leaves the task running.`,
+		Args: cobra.ExactArgs(1),
 		RunE: a.OnTask(func(ctx context.Context, api *client.Client, id uint64) error {
 			t, err := api.Task(ctx, id)
 			if err == nil && t.State == "parked" {
@@ -74,6 +75,7 @@ func (a *app) execCmd() *cobra.Command {
 GPUs and environment. The command ends when the task ends or you disconnect.`,
 		Example: `  gpupool exec 7 nvidia-smi
   gpupool exec -it 7 bash`,
+		Args: cobra.MinimumNArgs(2),
 		RunE: func(c *cobra.Command, args []string) error {
 			size, err := streams.size(a)
 			if err != nil {
@@ -129,6 +131,7 @@ func (a *app) forwardCmd() *cobra.Command {
 		Use: "forward TASK [LOCAL:]PORT", Short: "Forward a local port to a task",
 		Example: `  gpupool forward 7 8888         localhost:8888 to port 8888 of task 7
   gpupool forward 7 9000:8888    localhost:9000 to port 8888 of task 7`,
+		Args: cobra.ExactArgs(2),
 		RunE: func(c *cobra.Command, args []string) error {
 			localPort, remotePort, both := strings.Cut(args[1], ":")
 			if !both {

@@ -42,6 +42,7 @@ func (a *app) resizeCmd() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "resize TASK GPUS",
 		Short: "Change a task's number of GPUs",
+		Args:  cobra.ExactArgs(2),
 		Long: `Sets the GPUs of each member of a task, within the range it was submitted with (--gpus 2..8, --min,
 --max). A GPU fraction is resized in place if there is capacity. Any other change restarts the task,
 which requires --on-resize restart. The size is pinned until "gpupool task resize TASK auto".`,

@@ -16,6 +16,7 @@ func (a *app) eventsCmd() *cobra.Command {
 	c = &cobra.Command{
 		Use:   "events [TASK]",
 		Short: "Show recent events, or follow new ones",
+		Args:  cobra.MaximumNArgs(1),
 		Example: `  gpupool events 17
   gpupool events | tail
   gpupool events -f        also stream new events`,

@@ -57,6 +57,7 @@ func (a *app) psCmd() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "ps",
 		Short: "List queued and running tasks",
+		Args:  cobra.NoArgs,
 		RunE: a.WithClient(func(ctx context.Context, api *client.Client, _ []string) error {
 			for _, state := range states {
 				q.States = append(q.States, stateSynonym(state))
@@ -222,6 +223,7 @@ func (a *app) logsCmd() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "logs TASK",
 		Short: "Print a task's output",
+		Args:  cobra.ExactArgs(1),
 		Example: `  gpupool logs -f 17               stream it until the task ends
   gpupool logs -n 20 17            the last 20 lines
   gpupool logs --attempt 1 17      the first attempt, before it was requeued`,

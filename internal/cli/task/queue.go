@@ -22,6 +22,7 @@ func (a *app) queueCmd() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "queue",
 		Short: "List the queue in order, with expected start times and reasons",
+		Args:  cobra.NoArgs,
 		Long: `Lists queued tasks by pool and queue position. Users of the server's machine also see the owner,
 size and position of other users' tasks, unless an admin has set queue.private. JSON and YAML list
 only your own tasks, by expected start, unless you give --everyone.`,

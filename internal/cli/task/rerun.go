@@ -21,6 +21,7 @@ A rerun of a task with --after waits for the reruns of the tasks that it depends
   gpupool task rerun 12        the failed and expired tasks of array 12
   gpupool task rerun '12[3]'   one task of that array
   gpupool task rerun 17 18     a task, and a dependent task that was cancelled with it`,
+		Args: cobra.MinimumNArgs(1),
 		RunE: func(c *cobra.Command, args []string) error {
 			return forEachTask(a, c, args, a.rerun, describeRerun)
 		},

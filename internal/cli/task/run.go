@@ -221,7 +221,6 @@ func (a *app) runCmd(s *specFlags) *cobra.Command {
 	var streams StreamFlags
 	c := &cobra.Command{
 		Use: "run [flags] COMMAND [ARG...]", Short: "Submit a command as a task and stream its output",
-		Args: cobra.ArbitraryArgs,
 		Long: `Queues a command and runs it when its GPUs are free. Output, exit code, signals and piped input
 behave as for a local command; a third Ctrl-C cancels the task. With -it the task gets a terminal
 that survives a lost connection (see gpupool attach). With -d it runs in the background.

@@ -23,6 +23,7 @@ func (a *app) showCmd() *cobra.Command {
 		Example: `  gpupool show 17
   gpupool show 12[3]         one task of an array
   gpupool show 17 -o json`,
+		Args: cobra.ExactArgs(1),
 		RunE: a.OnTask(func(ctx context.Context, api *client.Client, id uint64) error {
 			x, err := api.Explain(ctx, id)
 			if err != nil {

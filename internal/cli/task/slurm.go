@@ -88,7 +88,6 @@ func (a *app) slurmCmd() *cobra.Command {
 	for _, command := range commands.Commands() {
 		c.AddCommand(&cobra.Command{
 			Use:                command.Name,
-			Args:               cobra.ArbitraryArgs,
 			Short:              command.Summary,
 			DisableFlagParsing: true,
 			RunE: func(c *cobra.Command, args []string) error {
@@ -104,6 +103,7 @@ func (a *app) slurmLinksCmd(name, short, resultVerb string, change func(dir stri
 		Use:   name + " [DIRECTORY]",
 		Short: short,
 		Long:  short + ".\nThe directory defaults to /usr/local/bin.",
+		Args:  cobra.MaximumNArgs(1),
 		RunE: func(_ *cobra.Command, args []string) error {
 			dir := "/usr/local/bin"
 			if len(args) > 0 {

@@ -114,6 +114,7 @@ func (a *app) actionCmd(name, verb, short, long, message string) *cobra.Command 
 		Use:   name + " TASK...",
 		Short: short,
 		Long:  long,
+		Args:  cobra.MinimumNArgs(1),
 		RunE:  func(c *cobra.Command, args []string) error { return a.changeTasks(c, args, do, describe) },
 	}
 }
@@ -161,6 +162,7 @@ func (a *app) setTaskCmd() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "set TASK...",
 		Short: "Change a task's time limit, priority, queue TTL or start time",
+		Args:  cobra.MinimumNArgs(1),
 	}
 	c.RunE = func(c *cobra.Command, args []string) (err error) {
 		if update.Begin, err = beginTime(update.Begin, time.Now()); err != nil {

@@ -127,6 +127,7 @@ func (a *app) taskFetchCmd() *cobra.Command {
 Files that were modified locally in the meantime are skipped.`,
 		Example: `  gpupool task fetch 17
   gpupool task fetch 17 results`,
+		Args: cobra.RangeArgs(1, 2),
 		RunE: func(c *cobra.Command, args []string) error {
 			dir := "."
 			if len(args) == 2 {

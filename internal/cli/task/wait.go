@@ -25,6 +25,7 @@ func (a *app) waitCmd() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "wait TASK...",
 		Short: "Wait for tasks or arrays to end, and exit with their status",
+		Args:  cobra.MinimumNArgs(1),
 		Long: `Waits until all the named tasks have ended, also across a server restart. An array's ID or name
 stands for all of its tasks. Interrupting the wait does not affect the tasks.
 

@@ -21,6 +21,7 @@ func Commands(env *cmdenv.Env) []*cobra.Command {
 	c := &cobra.Command{
 		Use:   "top",
 		Short: "Watch pools, GPUs, tasks, tenants and events live",
+		Args:  cobra.NoArgs,
 		Long: `A live view of pools, GPU allocations, tasks, tenants, events and the GPU memory of models. ? lists
 the keys and q quits. Tasks can be cancelled, parked, woken and held from the list. With --once, or
 without a terminal, it prints the first rows of each table and exits (-o json prints all rows).`,
