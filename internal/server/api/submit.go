@@ -124,6 +124,7 @@ func (s *submitter) resolveTenant(ctx context.Context, spec *work.Spec) error {
 		return nil
 	}
 	tenants := slices.Collect(maps.Keys(s.Loop.Auth().Tenants))
+	tenants = slices.DeleteFunc(tenants, func(name string) bool { return name == work.ModelsTenant && len(tenants) > 1 })
 	if len(tenants) != 1 {
 		return work.Invalidf("choose one of the %d tenants with --tenant: you are %s and have no default tenant",
 			len(tenants), c)

@@ -47,7 +47,7 @@ func (q *quietWrites) write(ctx context.Context, c *client.Client) {
 	if q.secret != "" && c.DeleteSecret(ctx, "default", q.secret) == nil {
 		q.deleted = append(q.deleted, q.secret)
 	}
-	if task, err := c.Submit(ctx, apitype.TaskSpec{Name: name, Tenant: "default", GPUs: "1/7", Command: []string{"true"}, Hold: true}, ""); err == nil {
+	if task, err := c.Submit(ctx, apitype.TaskSpec{Name: name, GPUs: "1/7", Command: []string{"true"}, Hold: true}, ""); err == nil {
 		q.held = append(q.held, task)
 	}
 	q.key, q.secret = nil, ""
