@@ -219,7 +219,7 @@ func (sr *siteReports) usableAsPlaceholder(n int, t *Task) bool {
 		return b.Tenant != t.Tenant() && sr.now >= b.From && slices.Contains(b.GPUs, n)
 	})
 	healthy := !g.Health.OutOfService() || g.Health == gpu.HealthCordoned
-	return g.IsEmpty() && healthy && !booked &&
+	return g.IsUnallocated() && healthy && !booked &&
 		sr.cluster.Geometry(n).Model.ServesWhole(1, 0) // one whole GPU, with no minimum of memory
 }
 

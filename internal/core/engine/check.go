@@ -255,7 +255,7 @@ func (e *Engine) checkBookings() error {
 func (e *Engine) checkFreeGPUCount() error {
 	free := 0
 	for _, g := range e.cluster.GPUs {
-		if g.Empty() && g.Health == gpu.HealthOK && e.hostAt(g.Host).Up {
+		if g.IsFree() && g.Health == gpu.HealthOK && e.hostAt(g.Host).Up {
 			free++
 		}
 	}

@@ -258,7 +258,7 @@ func (ex *explainer) wakeObstacle(t *Task) string {
 		return "the tasks on them are being preempted"
 	case anyGPU(original, func(g int) bool { return slices.Contains(ex.placer.bookedGPUs(t), g) }):
 		return "another tenant has booked them"
-	case anyGPU(original, func(g int) bool { return !ex.gpuAt(g).IsEmpty() }):
+	case anyGPU(original, func(g int) bool { return !ex.gpuAt(g).IsUnallocated() }):
 		return "they are held by tasks that it cannot preempt now"
 	}
 	return "they are reserved or unavailable"

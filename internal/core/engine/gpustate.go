@@ -70,9 +70,9 @@ func (s GPUStates) Of(n int) (GPUState, *Claim) {
 	switch h := s.e.hostAt(g.Host); {
 	case !h.Up || h.Cordoned || g.Health != gpu.HealthOK:
 		return GPUUnusable, nil
-	case g.IsEmpty() && claim == nil:
+	case g.IsUnallocated() && claim == nil:
 		return GPUFree, nil
-	case g.IsEmpty():
+	case g.IsUnallocated():
 		return GPUKept, claim
 	case s.e.Reclaimable(n):
 		return GPUReclaimable, nil

@@ -92,7 +92,7 @@ func (hw *hardware) syncModel(m gpu.Model) error {
 		return work.Invalidf("a driver reports an invalid GPU model: %s", err.Error())
 	}
 	for _, g := range hw.cluster.GPUs {
-		if g.Model == m.Key && !g.IsEmpty() {
+		if g.Model == m.Key && !g.IsUnallocated() {
 			return work.Conflictf(
 				"a driver reports a different geometry for %s while tasks run on it: drain its hosts, then restart", m.Key)
 		}
@@ -191,7 +191,7 @@ func (hw *hardware) updateHost(n int, info gpu.HostInfo) error {
 		case index >= 0: // The GPU is still reported.
 			updated.GPUs = append(updated.GPUs, info.GPUs[index])
 			gpus = append(gpus, k)
-		case hw.gpuAt(k).Empty() && len(hw.leases.parkedTasksByGPU[k]) == 0 && hw.inventory.Health(k).OperatorVerdict == nil:
+		case hw.gpuAt(k).IsFree() && len(hw.leases.parkedTasksByGPU[k]) == 0 && hw.inventory.Health(k).OperatorVerdict == nil:
 			// It is missing, and no task, parked task or operator's verdict refers to it.
 			removed = append(removed, k)
 		default: // It is missing, but cannot be removed yet.

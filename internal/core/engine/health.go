@@ -124,7 +124,7 @@ func (hw *hardware) reconcileGPU(n int) {
 		for _, l := range hw.leasesOnGPU(n) {
 			hw.drainLease(l, n)
 		}
-		if g.IsEmpty() {
+		if g.IsUnallocated() {
 			hw.quarantine.updateHealth(n, func(*GPUHealthChanged) {}) // recomputes the state: draining becomes drained
 		}
 	case gpu.HealthOK, gpu.HealthSuspect, gpu.HealthCordoned:

@@ -107,7 +107,7 @@ func (bf *backfill) freeGPUBeside(r *Reservation) bool {
 	reserved := gpusOf(r.Parts)
 	return slices.ContainsFunc(r.Parts, func(p work.Part) bool {
 		return slices.ContainsFunc(bf.hostAt(p.Host).GPUs, func(g int) bool {
-			return bf.gpuAt(g).IsEmpty() && bf.cluster.Usable(g) && !slices.Contains(reserved, g)
+			return bf.gpuAt(g).IsUnallocated() && bf.cluster.Usable(g) && !slices.Contains(reserved, g)
 		})
 	})
 }
@@ -120,7 +120,7 @@ func (bf *backfill) gatherFreeGPUs(t *Task, r *Reservation) bool {
 	}
 	defer bf.hideFromPlacement(bf.latencyGPUs(t))()
 	busy := func(parts []work.Part) int {
-		return len(slices.DeleteFunc(gpusOf(parts), func(g int) bool { return bf.gpuAt(g).IsEmpty() }))
+		return len(slices.DeleteFunc(gpusOf(parts), func(g int) bool { return bf.gpuAt(g).IsUnallocated() }))
 	}
 	parts, at, ok := bf.fitNewcomer(t)
 	if !ok || busy(parts) >= busy(r.Parts) {

@@ -108,9 +108,9 @@ func (pl *placer) findLargest(t *Task, q placement.Query) []work.Part {
 		return parts
 	}
 
-	// After a failure, prefer the requested size on another host.
-	if len(t.AvoidHosts)+len(t.Spec.AvoidHosts) > 0 {
-		if parts := pl.findElsewhere(t, q); parts != nil {
+	// Prefer the requested size on a host that the task does not avoid, by its spec or after a failure.
+	for n := len(t.Spec.AvoidHosts); n > 0 || n == 0 && len(t.AvoidHosts) > 0; n-- {
+		if parts := pl.findElsewhere(t, q, t.Spec.AvoidHosts[:n]); parts != nil {
 			return parts
 		}
 	}
@@ -139,11 +139,11 @@ func (pl *placer) findLargest(t *Task, q placement.Query) []work.Part {
 	return pl.find(t, q)
 }
 
-// findElsewhere searches without the hosts on which the task's last attempts failed, and those that it asks to avoid.
-func (pl *placer) findElsewhere(t *Task, q placement.Query) []work.Part {
+// findElsewhere searches without the hosts on which the task's last attempts failed, and the named ones.
+func (pl *placer) findElsewhere(t *Task, q placement.Query, named []string) []work.Part {
 	var others []string
 	for _, h := range pl.cluster.Hosts {
-		avoided := slices.Contains(t.AvoidHosts, h.Number) || slices.Contains(t.Spec.AvoidHosts, h.Info.Name)
+		avoided := slices.Contains(t.AvoidHosts, h.Number) || slices.Contains(named, h.Info.Name)
 		if h.Up && !avoided && pl.cluster.AllowsHost(&q.Request, h) {
 			others = append(others, h.Info.Name)
 		}
@@ -184,7 +184,7 @@ func (pl *placer) find(t *Task, q placement.Query) []work.Part {
 
 	var lent []int
 	for g := range pl.leases.parkedTasksByGPU { // map order is irrelevant: sorted below
-		if x := pl.gpuAt(g); x.IsEmpty() && !x.Reserved && pl.hostAt(x.Host).Pool == q.Pool {
+		if x := pl.gpuAt(g); x.IsUnallocated() && !x.Reserved && pl.hostAt(x.Host).Pool == q.Pool {
 			lent = append(lent, g)
 		}
 	}
@@ -379,7 +379,7 @@ func (pl *placer) findBooked(t *Task, q placement.Query) (parts []work.Part) {
 				g, m := pl.gpuAt(n), pl.cluster.Geometry(n).Model
 				available := slices.Contains(b.GPUs, n) &&
 					!q.BlockedModels[pl.cluster.ModelOf(n)] &&
-					g.IsEmpty() &&
+					g.IsUnallocated() &&
 					pl.cluster.Usable(n)
 				if available && (len(r.Models) == 0 || slices.Contains(r.Models, m.Key)) && m.ServesWhole(r.GPUs, r.GPUMemMiB) {
 					free = append(free, work.Slice{GPU: n, Mode: gpu.ModeWhole, Milli: 1000})

@@ -336,7 +336,7 @@ func (sc *scheduler) tryWake(t *Task) outcome {
 
 	original := t.lease.Parts[0].ParkedSlices
 	unavailable := func(s work.Slice) bool {
-		return !sc.cluster.Usable(s.GPU) || !sc.gpuAt(s.GPU).IsEmpty()
+		return !sc.cluster.Usable(s.GPU) || !sc.gpuAt(s.GPU).IsUnallocated()
 	}
 	if !slices.ContainsFunc(original, unavailable) {
 		parts[0].Slices = original // prefer its own GPUs: other parked tasks have claims on the rest

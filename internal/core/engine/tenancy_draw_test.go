@@ -89,7 +89,7 @@ func TestTenancyDrawsEveryOption(t *testing.T) {
 		"Spec.RuntimeLimitExempt Spec.TTLIsPoolDefault Spec.AdoptedWorkload Spec.InferredGang Request.QuotaOnlyMilli Request.Indexes Request.BesideMiB Elastic.Labels",
 		"Spec.AwaitsHost Spec.NewHostGPUMiB",
 		// These choose among hosts, models and pools, and a guarantee promises none in particular.
-		"Spec.PreferHosts Request.Spread Request.Models Request.Hosts Request.NodeSet Pool.Name Pool.Hosts Pool.BorrowFrom Pool.LendGPUs Pool.ScaleOutEvery Pool.ConfigPosition Pool.Successors",
+		"Spec.PreferHosts Spec.AvoidHosts Request.Spread Request.Models Request.Hosts Request.NodeSet Pool.Name Pool.Hosts Pool.BorrowFrom Pool.LendGPUs Pool.ScaleOutEvery Pool.ConfigPosition Pool.Successors",
 	}, " "))
 	n, drawn := newTenancy(1, nil), map[string]bool{}
 	for range 2000 {

@@ -1,8 +1,6 @@
 package gpu
 
 import (
-	"fmt"
-	"math/bits"
 	"slices"
 )
 
@@ -285,26 +283,38 @@ func assumedBoards() []Model {
 			Arch:      "Blackwell",
 			MemoryMiB: 256538,
 			MinDriver: "580.82.07 (R580)",
-			Profiles:  assumedProfiles(34, 67, 135, 269),
+			Profiles: []Profile{
+				mig1g.sized("1g.34gb", 0, 32424, assumed),
+				mig1gDouble.sized("1g.67gb", 0, 63896, assumed),
+				mig2g.sized("2g.67gb", 0, 63896, assumed),
+				mig3g.sized("3g.135gb", 0, 128746, assumed),
+				mig4g.sized("4g.135gb", 0, 128746, assumed),
+				mig7g.sized("7g.269gb", 0, 256538, assumed),
+			},
 		},
 		{
 			Key:       "GB300",
 			Arch:      "Blackwell",
 			MemoryMiB: 284208,
 			MinDriver: "595.58.03 (R595, DGX Station row)",
-			Profiles:  assumedProfiles(35, 70, 139, 278),
+			Profiles: []Profile{
+				mig1g.sized("1g.35gb", 0, 33378, assumed),
+				mig1gDouble.sized("1g.70gb", 0, 66757, assumed),
+				mig2g.sized("2g.70gb", 0, 66757, assumed),
+				mig3g.sized("3g.139gb", 0, 132560, assumed),
+				mig4g.sized("4g.139gb", 0, 132560, assumed),
+				mig7g.sized("7g.278gb", 0, 265121, assumed),
+			},
 		},
-		{Key: "GH200-144GB", Arch: "Hopper", MemoryMiB: 137329, MinDriver: "unknown", Profiles: assumedProfiles(18, 36, 72, 144)},
+		{Key: "GH200-144GB", Arch: "Hopper", MemoryMiB: 137329, MinDriver: "unknown", Profiles: []Profile{
+			mig1g.sized("1g.18gb", 0, 17166, assumed),
+			mig1gDouble.sized("1g.36gb", 0, 34332, assumed),
+			mig2g.sized("2g.36gb", 0, 34332, assumed),
+			mig3g.sized("3g.72gb", 0, 68664, assumed),
+			mig4g.sized("4g.72gb", 0, 68664, assumed),
+			mig7g.sized("7g.144gb", 0, 137329, assumed),
+		}},
 	}
-}
-
-// assumedProfiles returns the profiles of a seven-slice board from the decimal GB that 1, 2, 4 and 8 memory units have.
-func assumedProfiles(gb ...int64) (profiles []Profile) {
-	for _, p := range []Profile{mig1g, mig1gDouble, mig2g, mig3g, mig4g, mig7g} {
-		size := gb[bits.TrailingZeros(uint(p.MemoryUnits))]
-		profiles = append(profiles, p.sized(fmt.Sprintf("%dg.%dgb", p.ComputeSlices, size), 0, size*1e9>>20, assumed))
-	}
-	return profiles
 }
 
 func boardsWithoutMIG() []Model {

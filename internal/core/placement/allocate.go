@@ -91,7 +91,7 @@ func (c *Cluster) removeSlice(g *GPU, at int) {
 	case gpu.ModeShared:
 		g.SharesMemMiB -= s.Share.MemMiB
 	}
-	if g.IsEmpty() {
+	if g.IsUnallocated() {
 		g.Mode = gpu.ModeFree
 	}
 	c.updateIndexForGPU(g, 1)

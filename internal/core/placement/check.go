@@ -119,7 +119,7 @@ func (c *Cluster) checkGPU(g *GPU) error {
 	case mask != g.Mask || milli != g.AllocatedMilli || mem != g.SharesMemMiB:
 		return fmt.Errorf("cached sums are wrong: mask %b/%b, milli %d/%d, memory %d/%d",
 			g.Mask, mask, g.AllocatedMilli, milli, g.SharesMemMiB, mem)
-	case g.IsEmpty() != (g.Mode == gpu.ModeFree):
+	case g.IsUnallocated() != (g.Mode == gpu.ModeFree):
 		return fmt.Errorf("mode %s with %d slices", g.Mode, len(g.Allocations))
 	case g.Mode == gpu.ModeWhole && len(g.Allocations) != 1:
 		return fmt.Errorf("%d tasks on a whole GPU", len(g.Allocations))

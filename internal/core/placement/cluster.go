@@ -111,8 +111,8 @@ type GPU struct {
 	HealthReason   string // the reason for any health other than ok
 }
 
-// IsEmpty reports whether nothing is allocated on the GPU.
-func (g *GPU) IsEmpty() bool { return len(g.Allocations) == 0 }
+// IsUnallocated reports whether nothing is allocated on the GPU.
+func (g *GPU) IsUnallocated() bool { return len(g.Allocations) == 0 }
 
 // Cluster holds all hosts and GPUs, and an index for each pool. It is not safe for concurrent use.
 type Cluster struct {

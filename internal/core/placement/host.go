@@ -160,8 +160,8 @@ func (c *Cluster) HostEmpty(n int) bool {
 	h := c.Hosts[n]
 	return h.available() == h.total &&
 		h.reserved == resources{} &&
-		!slices.ContainsFunc(h.GPUs, func(k int) bool { return !c.GPUs[k].Empty() })
+		!slices.ContainsFunc(h.GPUs, func(k int) bool { return !c.GPUs[k].IsFree() })
 }
 
-// Empty reports whether the GPU is neither allocated nor reserved.
-func (g *GPU) Empty() bool { return g.IsEmpty() && !g.Reserved }
+// IsFree reports whether the GPU is neither allocated nor reserved.
+func (g *GPU) IsFree() bool { return g.IsUnallocated() && !g.Reserved }

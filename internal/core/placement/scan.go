@@ -17,7 +17,7 @@ func (c *Cluster) FindBesideOthers(q Query, foreignMiB func(gpu int) int64) []wo
 	r := q.Request
 	available := func(g *GPU) bool {
 		used := foreignMiB(g.Number)
-		return g.Empty() && (g.Health == gpu.HealthOK || used > 0 && c.models[g.model].Model.MemoryMiB-used >= r.BesideMiB)
+		return g.IsFree() && (g.Health == gpu.HealthOK || used > 0 && c.models[g.model].Model.MemoryMiB-used >= r.BesideMiB)
 	}
 	for _, h := range c.Hosts {
 		if !h.schedulable() || !h.available().covers(resources{r.CPUMilli, r.MemMiB}) {

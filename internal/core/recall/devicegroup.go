@@ -109,7 +109,7 @@ func (sr *search) victimSetsOnGPU(group placement.DeviceGroup, g *placement.GPU,
 				out = append(out, overlapping)
 			}
 		}
-	case g.Mode != gpu.ModeMIG && fit.Profile < 0 && !g.IsEmpty() && sr.cluster.CanShare(g, tenant):
+	case g.Mode != gpu.ModeMIG && fit.Profile < 0 && !g.IsUnallocated() && sr.cluster.CanShare(g, tenant):
 		// The request is for a share, so some of the GPU's current leases may be able to stay.
 		if victims, ok := sr.victimsAmongSharers(group, g, fit); ok {
 			out = append(out, victims)

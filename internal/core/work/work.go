@@ -155,7 +155,7 @@ type Spec struct {
 	Trace              string        `json:"trace,omitempty"`        // the client's trace context; opaque to the core
 	User               *User         `json:"user,omitempty"`         // nil = the configured user
 	PreferHosts        []string      `json:"prefer_hosts,omitempty"` // tried first, because they have its files
-	AvoidHosts         []string      `json:"avoid_hosts,omitempty"`  // tried last, because they may be down
+	AvoidHosts         []string      `json:"avoid_hosts,omitempty"`  // tried last, from the end of the list
 	AdoptedWorkload    string        `json:"adopted,omitempty"`      // the site's name for the task's existing pods; starting the task removes their scheduling gate
 	// AwaitsHost queues a model worker even if no present host could hold it, because one may be added or labelled.
 	AwaitsHost bool `json:"awaits_host,omitempty"`

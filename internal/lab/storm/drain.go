@@ -187,7 +187,7 @@ func (w *world) checkNoLeaks() {
 		fail("leaked", "%s exited, but the exit was never recorded", ms[0].owner())
 	}
 	for _, g := range e.GPUs() {
-		if !g.IsEmpty() {
+		if !g.IsUnallocated() {
 			fail("leaked", "GPU %d is held by %s without a lease", g.Number, g.Allocations[0].Owner)
 		}
 	}

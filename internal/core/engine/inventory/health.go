@@ -75,7 +75,7 @@ func (inv *Inventory) Updated(now work.Time, n int, update func(*GPUHealthChange
 	x, g := inv.health[n], inv.cluster.GPUs[n]
 	update(&x)
 	x.GPU = n
-	x.Health, x.Reason = x.health(g.IsEmpty())
+	x.Health, x.Reason = x.health(g.IsUnallocated())
 	if x.Health != g.Health {
 		x.Since = now
 	}
@@ -207,7 +207,7 @@ func (inv *Inventory) UnavailableNote(pool string) string {
 // Check verifies that each GPU's health is what its sources imply.
 func (inv *Inventory) Check() error {
 	for _, g := range inv.cluster.GPUs {
-		if health, reason := inv.health[g.Number].health(g.IsEmpty()); !g.Removed() &&
+		if health, reason := inv.health[g.Number].health(g.IsUnallocated()); !g.Removed() &&
 			(g.Health != health || g.HealthReason != reason) {
 			return fmt.Errorf("GPU %d is %s (%s), and its verdicts make it %s (%s)", g.Number, g.Health, g.HealthReason, health, reason)
 		}
