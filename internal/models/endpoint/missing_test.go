@@ -103,3 +103,14 @@ func TestWorkerOfSilentKubeletServesUntilItHasASuccessor(t *testing.T) {
 		unittest.Equal(t, "engine", outcome(f.request("m")), "http://127.0.0.1:1")
 	})
 }
+
+func TestSecondMinimumCopyAvoidsTheHostOfTheFirst(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f, _ := newRemoteFixture(t)
+		m := testModel("m")
+		m.MinCopies, m.Copies = 2, 2
+		f.ReplaceModels([]Model{m})
+		unittest.Equal(t, "tasks", f.tasksAfter(time.Minute), []uint64{1, 2})
+		unittest.Equal(t, "avoided hosts", f.pool.last.AvoidHosts, []string{"node"})
+	})
+}

@@ -112,7 +112,7 @@ type Class struct {
 	NewHostGPUMiB int64 `json:"-"`
 	// PreferHosts is also set only then. These have the files of a model that waits for it.
 	PreferHosts []string `json:"-"`
-	AvoidHosts  []string `json:"-"` // those of missing workers
+	AvoidHosts  []string `json:"-"` // see work.Spec
 	// HostMiB is also set only when submitting a worker. It is the host memory per GPU that its models can use.
 	HostMiB int64 `json:"-"`
 

@@ -52,7 +52,7 @@ func (p controlledPool) Submit(class string) {
 	next := m.Class
 	next.Secrets = p.workerSecrets(next)
 	next.PreferHosts, next.NewHostGPUMiB = m.FilesOn, p.newHostGPUMiB(class)
-	next.AvoidHosts = p.hostsOfMissingWorkers()
+	next.AvoidHosts = append(p.hostsOfMissingWorkers(), p.soleHost(class)...)
 	for _, t := range p.tickets { // map order is irrelevant: any will do
 		if t.worker == nil && t.Model.Class.String() == class {
 			next.PreferHosts = t.Model.FilesOn
@@ -96,6 +96,26 @@ func (e *Endpoint) newHostGPUMiB(class string) (mib int64) {
 		}
 	}
 	return mib
+}
+
+// soleHost returns the host that has all workers of a class, if its loss would take all minimum copies of a model.
+func (e *Endpoint) soleHost(class string) (hosts []string) {
+	redundant := false
+	for _, m := range e.models { // map order is irrelevant: any will do
+		redundant = redundant || m.MinCopies > 1 && m.Class.String() == class
+	}
+	tasks, _ := e.Pool.Tasks()
+	for _, t := range tasks {
+		l := e.workers[t.ID.TaskID()]
+		stays := (t.Starting || t.Running) && !t.Cordoned && (l == nil || !l.isMissing())
+		if stays && t.Class == class && !slices.Contains(hosts, t.Host) {
+			hosts = append(hosts, t.Host)
+		}
+	}
+	if !redundant || len(hosts) != 1 {
+		return nil
+	}
+	return hosts
 }
 
 // minGPUMiB is the smallest slice for a model. No slice is that large if its size is unknown or its user's choice.

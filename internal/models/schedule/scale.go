@@ -120,7 +120,10 @@ func leavesFirst(a, b *worker) int {
 		}
 		return gpus
 	}
+	// Packing a model's minimum replicas onto one node would undo their purpose.
+	isRedundancy := func(e *engine) bool { return e.model.MinReplicas > 1 && e.usable() && e.pinned() }
 	return cmp.Or(trueFirst(a.Cordoned, b.Cordoned), trueFirst(len(a.engines) == 0, len(b.engines) == 0),
+		trueFirst(!a.hasEngine(isRedundancy), !b.hasEngine(isRedundancy)),
 		keptOnHost(a)-keptOnHost(b), cmp.Compare(a.pressure(), b.pressure()), cmp.Compare(b.ID, a.ID))
 }
 

@@ -72,3 +72,6 @@ func copyAndClose(to, from net.Conn) {
 	io.Copy(to, from)              //nolint:errcheck // either side may hang up
 	to.(*net.TCPConn).CloseWrite() //nolint:errcheck // as above
 }
+
+// CutOff takes the node from the network. Its connections are not closed: their packets vanish.
+func (n *Node) CutOff() { n.cluster.must(n.Command("ip", "link", "set", "eth0", "down").Run()) }
