@@ -60,6 +60,7 @@ type Options struct {
 // endpoint manages the workers and engines that answer them.
 type Serving struct {
 	Options
+	*usage
 	Gateway       *openai.Gateway
 	History       *modelhistory.History
 	endpoint      *endpoint.Endpoint
@@ -70,7 +71,6 @@ type Serving struct {
 	outcomes      outcomes
 	captureSlots  chan struct{} // semaphore
 	isLeader      bool          // Run has begun
-	usage         *usage
 	keys          keyCipher
 	ownUser       string // the server's Unix user
 	catalogue     catalogue

@@ -94,8 +94,7 @@ func (u *usage) archiveModel(model string) {
 
 // ForgetTenant moves the usage of a removed tenant to the name "TENANT (removed)", so that a new tenant of the same
 // name does not see it.
-func (s *Serving) ForgetTenant(name string) {
-	u := s.usage
+func (u *usage) ForgetTenant(name string) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	for model, tenants := range u.byModel { // map order is irrelevant: a sum
@@ -108,11 +107,11 @@ func (s *Serving) ForgetTenant(name string) {
 }
 
 // MergeRevokedUsage merges the rows of revoked keys into one, except for the 100 most used of each model and tenant.
-func (s *Serving) MergeRevokedUsage(isRevoked func(key string) bool) {
+func (u *usage) MergeRevokedUsage(isRevoked func(key string) bool) {
 	const maxRows, mergedKey = 100, "(revoked)"
-	s.usage.mu.Lock()
-	defer s.usage.mu.Unlock()
-	for _, tenants := range s.usage.byModel { // map order is irrelevant: the iterations are independent
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	for _, tenants := range u.byModel { // map order is irrelevant: the iterations are independent
 		for _, t := range tenants { // map order is irrelevant: the iterations are independent
 			rows := slices.SortedFunc(maps.Values(t.Keys), func(a, b apitype.KeyUsage) int { return cmp.Compare(b.Requests, a.Requests) })
 			rows = slices.DeleteFunc(rows, func(x apitype.KeyUsage) bool { return !isRevoked(x.Key) })
@@ -125,15 +124,15 @@ func (s *Serving) MergeRevokedUsage(isRevoked func(key string) bool) {
 }
 
 // FlushUsage writes the usage totals to their file now, for a backup.
-func (s *Serving) FlushUsage() { s.usage.flush() }
+func (u *usage) FlushUsage() { u.flush() }
 
 // UsageByKey lists the use of each model by each key, sorted by tenant, key and model.
-func (s *Serving) UsageByKey() []apitype.KeyUsage {
-	s.usage.refresh()
-	s.usage.mu.Lock()
-	defer s.usage.mu.Unlock()
+func (u *usage) UsageByKey() []apitype.KeyUsage {
+	u.refresh()
+	u.mu.Lock()
+	defer u.mu.Unlock()
 	all := []apitype.KeyUsage{}
-	for model, tenants := range s.usage.byModel { // map order is irrelevant: sorted below
+	for model, tenants := range u.byModel { // map order is irrelevant: sorted below
 		for _, t := range tenants { // map order is irrelevant: sorted below
 			for _, x := range t.Keys { // map order is irrelevant: sorted below
 				x.Model = model
