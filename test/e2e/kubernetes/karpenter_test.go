@@ -74,7 +74,9 @@ func TestUpstreamKarpenterFollowsLoad(t *testing.T) {
 	endPeak()
 	clients.Wait()
 	c.underStreams("after the peak", func() {
-		c.awaitNodes("after the peak", func(nodes []corev1.Node, _ []string) bool { return len(nodes) == 1 })
+		c.awaitNodes("after the peak", func(nodes []corev1.Node, _ []string) bool {
+			return len(nodes) == 1 && nodes[0].DeletionTimestamp == nil
+		})
 	})
 	c.MustRun("models", "unload", "big")
 	c.awaitNodes("unloaded", func(nodes []corev1.Node, _ []string) bool { return len(nodes) == 0 })
