@@ -73,7 +73,7 @@ test-sglang: setup ## test against the real SGLang and huggingface_hub on a CPU 
 	@./scripts/sglang.sh
 
 .PHONY: test-kubernetes
-test-kubernetes: setup-kubernetes ## test on Kubernetes 1.32 and 1.34, with simulated and real nodes (15 min)
+test-kubernetes: setup-kubernetes ## test on Kubernetes 1.32 and 1.34, with simulated and real nodes
 	@$(TEST_KUBERNETES) -run 'Kubernetes|Conforms' ./test/e2e/kubernetes ./internal/site/kubernetes/...
 
 .PHONY: test-kubernetes-source

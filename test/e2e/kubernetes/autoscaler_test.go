@@ -132,7 +132,7 @@ func TestUpstreamKarpenterForModels(t *testing.T) {
 
 // startKarpenter takes the instance types and the NodePool from a directory of its test data.
 func (c *realCluster) startKarpenter(dir string) {
-	data := filepath.Join("../../../testdata/kubernetes/karpenter", dir)
+	data := "../../../testdata/kubernetes/karpenter/" + dir
 	built, err := controlplane.SourceBuildDir()
 	harness.Must(c.T, err)
 	harness.Must(c.T, c.Apply(c.ctx, os.DirFS(built), "karpenter.yaml"))

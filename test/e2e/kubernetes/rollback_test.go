@@ -25,7 +25,8 @@ func TestKubernetesRestore(t *testing.T) {
 	dir := t.TempDir()
 	follow := func(block int) {
 		cmd := exec.CommandContext(c.ctx, "bash", "-ec", blocks[block][1])
-		cmd.Dir, cmd.Env = dir, append(c.real.Helm().Env, "OLD_IMAGE=gpupool", "PATH="+filepath.Dir(nodetest.Tool(t, "helm"))+":"+os.Getenv("PATH"))
+		cmd.Dir, cmd.Env = dir, c.real.Helm().Env
+		cmd.Env = append(cmd.Env, "OLD_IMAGE=gpupool", "PATH="+filepath.Dir(nodetest.Tool(t, "helm"))+":"+os.Getenv("PATH"))
 		t.Log(harness.Run(cmd).OK(t))
 	}
 	addTenant := func(name string) {
