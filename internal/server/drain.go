@@ -95,15 +95,17 @@ func (d *drainer) awaitQuiet(ctx context.Context) {
 func (s *Server) Drain(ctx context.Context) {
 	const limit = schedule.QuietDeadline + drainTimeout
 	s.drainer.draining.Store(true)
-	if models := s.serving.Load(); models != nil {
-		models.Limits.RefuseBacklogs()
-	}
+	handsOver := false
 	if n := s.drainer.open.Load(); n > 0 {
 		s.opts.Log.Info("finishing open model requests; a second signal exits at once", "requests", n, "timeout", limit)
 		notify.ExtendTimeout(limit + 30*time.Second)
 		if member := s.drainer.member.Load(); member != nil {
+			handsOver = member.HasStandby(ctx)
 			member.Leave()
 		}
+	}
+	if models := s.serving.Load(); models != nil && !handsOver {
+		models.Limits.RefuseBacklogs()
 	}
 	deadline := time.Now().Add(limit)
 	s.drainer.awaitQuiet(ctx)

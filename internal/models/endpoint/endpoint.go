@@ -162,6 +162,7 @@ func (e *Endpoint) Run(ctx context.Context) {
 	for {
 		select {
 		case <-ctx.Done():
+			e.endReports()
 			return
 		case <-changed:
 			changed = e.syncWorkers()

@@ -93,3 +93,13 @@ func (e *Endpoint) releaseIfUnused(l *workerLink) {
 		l.release()
 	}
 }
+
+// endReports says that the engines' states are unknown from now on. A request that outlives the endpoint would
+// otherwise count as paused to its end, if it is paused now.
+func (e *Endpoint) endReports() {
+	for _, l := range e.workers { // map order is irrelevant: the iterations are independent
+		if e.OnReport != nil {
+			e.OnReport(l.Task, nil)
+		}
+	}
+}

@@ -1,7 +1,6 @@
 package openai
 
 import (
-	"cmp"
 	"context"
 	"net"
 	"sync/atomic"
@@ -19,7 +18,7 @@ func ConnContext(ctx context.Context, c net.Conn) context.Context {
 }
 
 func arrivalTime(ctx context.Context) time.Time {
-	arrived := cmp.Or(failoverOf(ctx).Arrived, time.Now())
+	arrived := time.Now().Add(-failoverOf(ctx).Waited)
 	if delay, ok := ctx.Value(acceptDelayKey{}).(*atomic.Int64); ok {
 		return arrived.Add(-time.Duration(delay.Swap(0)))
 	}

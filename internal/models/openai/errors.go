@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
@@ -195,4 +196,17 @@ func truncate(s string) string {
 		return strings.ToValidUTF8(s[:limit], "") + "…"
 	}
 	return s
+}
+
+// ProblemFor adds the fields that OpenAI's and Anthropic's SDKs read to one of the server's own errors.
+func ProblemFor(r *http.Request, p apitype.Problem) any {
+	e := Refusal(work.Code(p.Code), p.Detail, 0)
+	p.OpenAI = &apitype.OpenAIError{Message: e.Message, Type: e.Type(r), Code: &e.Code}
+	if !IsAnthropic(r) {
+		return p
+	}
+	return struct {
+		Type string `json:"type"`
+		apitype.Problem
+	}{"error", p}
 }

@@ -13,8 +13,8 @@ import (
 
 // Failover is what a highly available server knows of a request beyond its gateway's term as the leader.
 type Failover struct {
-	// Arrived is when the request reached its first server. The wait for a leader counts against its SLOs.
-	Arrived time.Time
+	// Waited is how long the request has waited for this leader, which counts against its SLOs.
+	Waited time.Duration
 	// Successor serves the request if this gateway's endpoint ends before it has an engine.
 	Successor http.Handler
 	// Failed says that no leader came in time. The gateway only counts the request.

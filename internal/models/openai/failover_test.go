@@ -76,3 +76,13 @@ func TestRequestWithoutALeaderCountsAsBad(t *testing.T) {
 		t.Errorf("recorded %+v", got)
 	}
 }
+
+func TestWaitForALeaderCountsButUploadTimeDoesNot(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx := WithFailover(t.Context(), Failover{Waited: time.Second})
+		time.Sleep(time.Minute)
+		if got := time.Since(arrivalTime(ctx)); got != time.Second {
+			t.Errorf("the request has waited for %s", got)
+		}
+	})
+}

@@ -102,19 +102,11 @@ func (m *modelErrorWriter) Write(b []byte) (int, error) {
 	if !m.isProblem {
 		return m.ResponseWriter.Write(b)
 	}
-	var p struct {
-		Type string `json:"type,omitempty"`
-		apitype.Problem
-	}
+	var p apitype.Problem
 	if json.Unmarshal(b, &p) != nil {
 		return m.ResponseWriter.Write(b)
 	}
-	e := openai.Refusal(work.Code(p.Code), p.Detail, 0)
-	p.OpenAI = &apitype.OpenAIError{Message: e.Message, Type: e.Type(m.r), Code: &e.Code}
-	if openai.IsAnthropic(m.r) {
-		p.Type = "error"
-	}
-	return len(b), json.NewEncoder(m.ResponseWriter).Encode(p)
+	return len(b), json.NewEncoder(m.ResponseWriter).Encode(openai.ProblemFor(m.r, p))
 }
 
 // Unwrap lets http.ResponseController reach the connection.

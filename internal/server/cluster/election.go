@@ -13,6 +13,12 @@ import (
 // server can.
 func (m *Member) Leave() { m.leave() }
 
+// HasStandby reports whether this leader could hand over now.
+func (m *Member) HasStandby(ctx context.Context) bool {
+	s, err := m.Journal.Status(ctx)
+	return err == nil && s.HasStandby
+}
+
 // HasOtherLeader reports whether another server is known to lead.
 func (m *Member) HasOtherLeader() bool {
 	return m.leaderLoop.Load() == nil && m.leaderURL.Load() != nil
@@ -60,7 +66,7 @@ func (m *Member) awaitHandover(term context.Context) {
 	case <-m.leaving.Done():
 	}
 	for ; term.Err() == nil; sleep(term, pollInterval) {
-		if s, err := m.Journal.Status(term); err == nil && s.HasStandby {
+		if m.HasStandby(term) {
 			m.Log.Info("this server is handing over to another, and finishes its open model requests")
 			return
 		}

@@ -21,6 +21,7 @@ import (
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/models/openai"
 	"github.com/gpupool/gpupool/internal/server/loop"
 )
 
@@ -268,12 +269,17 @@ func unavailable(detail string) http.Handler {
 		w.Header().Set("Content-Type", "application/problem+json")
 		w.Header().Set("Retry-After", "1")
 		w.WriteHeader(http.StatusServiceUnavailable)
-		_ = json.NewEncoder(w).Encode(&apitype.Problem{ // The client may have disconnected.
+		problem := apitype.Problem{
 			Title:  http.StatusText(http.StatusServiceUnavailable),
 			Status: http.StatusServiceUnavailable,
 			Code:   string(work.CodeUnavailable),
 			Detail: detail,
 			Retry:  1,
-		})
+		}
+		var body any = problem
+		if apitype.OfModels(r.URL.Path) {
+			body = openai.ProblemFor(r, problem)
+		}
+		_ = json.NewEncoder(w).Encode(body) // The client may have disconnected.
 	})
 }

@@ -74,7 +74,7 @@ func TestModelRequestsWaitForALeader(t *testing.T) {
 		m.serveAs(t.Context(), nil, newLagTracker(time.Now()))
 		m.leaderURL.Store(new("http://127.0.0.1:99999")) // No dial can succeed.
 		time.AfterFunc(holdTimeout+time.Minute, func() { m.serveAs(t.Context(), nil, nil) })
-		for _, want := range []string{"there is no leader", "the prompt"} {
+		for _, want := range []string{`"error":{"message":"there is no leader`, "the prompt"} {
 			w := httptest.NewRecorder()
 			m.ServeHTTP(w, httptest.NewRequest(http.MethodPost, "/v1/chat/completions", strings.NewReader("the prompt")))
 			if !strings.Contains(w.Body.String(), want) {

@@ -59,12 +59,12 @@ func (m *Member) serveHeld(w http.ResponseWriter, r *http.Request, h *heldReques
 		m.serveHeld(w, r, &heldRequest{arrived: h.arrived, bodyRead: true})
 	}
 	ctx := context.WithValue(r.Context(), heldKey{}, h)
-	ctx = openai.WithFailover(ctx, openai.Failover{Arrived: h.arrived, Successor: http.HandlerFunc(again)})
 	r = r.WithContext(ctx)
 	r.Body = io.NopCloser(r.Body) // A proxy closes the body even if it cannot connect.
 	for time.Since(h.received) < m.holdLimit() {
 		h.retry = false
-		(*m.activeHandler.Load()).ServeHTTP(w, r)
+		attempt := openai.WithFailover(ctx, openai.Failover{Waited: time.Since(h.arrived), Successor: http.HandlerFunc(again)})
+		(*m.activeHandler.Load()).ServeHTTP(w, r.WithContext(attempt))
 		if !h.retry {
 			return
 		}
@@ -74,7 +74,7 @@ func (m *Member) serveHeld(w http.ResponseWriter, r *http.Request, h *heldReques
 		}
 	}
 	if local := m.localHandler.Load(); local != nil && apitype.AsksModel(r.URL.Path) {
-		ctx = openai.WithFailover(context.WithoutCancel(ctx), openai.Failover{Arrived: h.arrived, Failed: true})
+		ctx = openai.WithFailover(context.WithoutCancel(ctx), openai.Failover{Waited: time.Since(h.arrived), Failed: true})
 		(*local).ServeHTTP(discard{}, r.WithContext(ctx))
 	}
 	unavailable("there is no leader: try again in a moment, or check the servers' connection to Redis").ServeHTTP(w, r)

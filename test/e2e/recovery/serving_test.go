@@ -53,6 +53,7 @@ func TestLeaderHandsOverUnderStreams(t *testing.T) {
 	if runtime.GOOS != "linux" {
 		t.Skip("not on this host: a worker finds open requests in /proc")
 	}
+	hosttest.Long(t)
 	t.Parallel()
 	servers := startPair(t, redistest.Start(t), apitype.ModelSpec{Parallel: 2, Copies: 1, WaitTimeout: "10m"})
 	old, next := servers[0], servers[1]
@@ -100,4 +101,20 @@ func TestStreamsOutliveRedis(t *testing.T) {
 	if usage := awaitUsage(t, leader, 6); usage.Judged != 6 || usage.Good != before.Good || usage.Failed != 0 {
 		t.Errorf("two delayed requests have changed the usage from %+v to %+v", before, usage)
 	}
+}
+
+func TestBatchSurvivesAHandover(t *testing.T) {
+	hosttest.Long(t)
+	t.Parallel()
+	servers := startPair(t, redistest.Start(t), apitype.ModelSpec{Parallel: 1, WaitTimeout: "10m"})
+	blocker := openStreams(t, servers[:1])
+	var batch []*chatStream
+	for range 30 {
+		batch = append(batch, openChat(t, servers[1], false /* stream */))
+		harness.Must(t, os.WriteFile(batch[len(batch)-1].endFile, nil, 0o600))
+	}
+	awaitChat(t, servers[0], "the batch waits", func(m apitype.Model) bool { return m.Waiting == len(batch) })
+	servers[0].Signal(syscall.SIGTERM)
+	harness.WaitLeader(t.Context(), t, servers[1:])
+	finish(append(blocker, batch...)...)
 }

@@ -58,8 +58,13 @@ type chatStream struct {
 
 func openStream(t *testing.T, server *harness.Replica) *chatStream {
 	t.Helper()
+	return openChat(t, server, true /* stream */)
+}
+
+func openChat(t *testing.T, server *harness.Replica, stream bool) *chatStream {
+	t.Helper()
 	s := &chatStream{t: t, endFile: filepath.Join(t.TempDir(), "end"), begun: make(chan struct{}), text: make(chan string, 1)}
-	body := fmt.Sprintf(`{"model":"chat","stream":true,"user":%q}`, s.endFile)
+	body := fmt.Sprintf(`{"model":"chat","stream":%t,"user":%q}`, stream, s.endFile)
 	r, err := http.NewRequestWithContext(t.Context(), http.MethodPost, server.URL+"/v1/chat/completions", strings.NewReader(body))
 	harness.Must(t, err)
 	r.Header.Set("Authorization", "Bearer "+server.Token())
