@@ -36,7 +36,8 @@ type tenantUsage struct {
 // requests that count towards SLO attainment, and Good the number that met their SLOs.
 func (u *usage) add(c openai.Caller, x openai.Usage) {
 	delta := apitype.ModelUsage{Tenant: x.Tenant, Requests: 1, Prompt: int64(x.PromptTokens), Answer: int64(x.OutputTokens)}
-	if x.Error != "" {
+	// A client that stops an answer has not met a failure. If it was late by then, it still counts against the SLOs.
+	if x.Error != "" && !x.Disconnected {
 		delta.Failed = 1
 	}
 	if x.CountsTowardSLO() {

@@ -107,3 +107,11 @@ func TestServersShareTheUsageFile(t *testing.T) {
 		}
 	}
 }
+
+func TestStoppedAnswerIsNoFailure(t *testing.T) {
+	u := readUsage("", slog.New(slog.DiscardHandler))
+	u.add(openai.Caller{}, openai.Usage{Model: "m", Error: "unavailable", Disconnected: true, OutputTokens: 7})
+	if got := u.forModel("m", "")[0]; got.Requests != 1 || got.Failed != 0 || got.Judged != 0 || got.Answer != 7 {
+		t.Errorf("got %+v, want one request of 7 tokens that is neither failed nor judged", got)
+	}
+}
