@@ -152,6 +152,17 @@ func (s *Shares) FairShare(now work.Time, tenant string) (used, entitled, effect
 	return used, left * fraction(a.weight, weights), effective
 }
 
+// WithQueued returns a copy for reading, in which a tenant has one more queued task.
+func (s *Shares) WithQueued(tenant string) *Shares {
+	out := *s
+	out.accounts = maps.Clone(s.accounts)
+	if a := s.accounts[tenant]; a != nil {
+		out.accounts[tenant] = new(*a)
+	}
+	out.update(tenant, func(a *account) { a.waiting++ })
+	return &out
+}
+
 // Waiting counts a tenant's queued tasks.
 func (s *Shares) Waiting(tenant string) int {
 	if a := s.accounts[tenant]; a != nil {

@@ -1,0 +1,77 @@
+package engine
+
+import (
+	"slices"
+
+	"github.com/gpupool/gpupool/internal/core/engine/quota"
+	"github.com/gpupool/gpupool/internal/core/queue"
+	"github.com/gpupool/gpupool/internal/core/work"
+)
+
+// NextGPU is the outlook of a task for one whole GPU, at normal priority, if a tenant submitted it now.
+type NextGPU struct {
+	Blocked    work.Reason // the quota limit that it would exceed; the other fields are then unset
+	Guaranteed bool        // it is within the guaranteed quota, so it may preempt borrowers
+	Ahead      int         // queued tasks that would rank before it
+	Start      work.Time   // if it had to wait for running tasks to end; 0 means unknown
+}
+
+// NextGPU estimates when a tenant would get one more GPU of a pool. It costs as much as EstimateStarts.
+func (e *Engine) NextGPU(poolName, tenant string) (next NextGPU) {
+	p, oneGPU := e.pools.byName[poolName], quota.Usage{Milli: 1000, Running: 1}
+	if p == nil {
+		return next
+	}
+	if e.quota.Tenant(tenant) != nil {
+		if next.Blocked = e.quota.WhyOverLimit(tenant, oneGPU); next.Blocked.Code != "" {
+			return next
+		}
+		next.Guaranteed = e.quota.Guarantee(tenant) > 0 && e.quota.WithinGuarantee(tenant, poolName, oneGPU)
+	}
+	next.Ahead = e.pools.aheadOfNewTask(p, tenant, next.Guaranteed)
+	if next.Ahead < maxEstimates {
+		next.Start = e.estimator.startOfNewTask(p, tenant, next.Ahead)
+	}
+	return next
+}
+
+// aheadOfNewTask counts the queued tasks that would rank before a new one. It mirrors poolStore.rank.
+func (ps *poolStore) aheadOfNewTask(p *pool, tenant string, guaranteed bool) (ahead int) {
+	// One more active tenant lowers the others' fair shares, so all are ranked in a copy of the pool.
+	joined := *p
+	joined.shares = p.shares.WithQueued(tenant)
+	used, entitled, effective := joined.shares.FairShare(ps.now, tenant)
+	predicted := ps.predictor.forecast.Predict(forecastJob(&work.Spec{Tenant: tenant, Request: work.Request{GPUs: 1}}, 0))
+	key := queue.SortKey(queue.Job{Since: ps.now, Priority: work.Normal, RunTime: predicted.Typical}, p.priorityWeight())
+	own := queue.Rank{Class: ps.fairShareClassOf(effective / entitled), SortKey: key - ps.headStartOf(used, entitled, p.priorityWeight()) + 1}
+	if guaranteed {
+		own.Class = queue.Guaranteed
+	}
+	rank := ps.rank(&joined)
+	for w := p.queue.Walk(rank); ; w.SkipTask() {
+		subQueue, item, ok := w.Next()
+		if !ok || own.Before(rank(subQueue, item)) {
+			return ahead
+		}
+		ahead++
+	}
+}
+
+// startOfNewTask simulates the queue with one more task. Its run time is unknown, so it does not backfill.
+func (es *estimator) startOfNewTask(p *pool, tenant string, position int) work.Time {
+	sim, _ := es.simulations(p)
+	task := queuedTask{
+		subQueueRequest:     &subQueueRequest{milli: 1000, models: es.cluster.CandidateModels(p.Name, work.Request{GPUs: 1})},
+		latestBackfillStart: make([]work.Time, len(sim.groups)),
+	}
+	for _, group := range sim.groups {
+		latest := never
+		if b := group.booking; b != nil && b.Tenant != tenant {
+			latest = b.From.Add(-assumedRunTime)
+		}
+		task.latestStartBeforeBooking = append(task.latestStartBeforeBooking, latest)
+	}
+	sim.queue = slices.Insert(sim.queue, position, task)
+	sim.run(true)
+	return sim.queue[position].start
+}
