@@ -511,19 +511,31 @@ components:
     Holding:
       additionalProperties: false
       properties:
+        idle_since:
+          description: Since when the task has not used its GPUs
+          format: date-time
+          type: string
         name:
           type: string
         phase:
           type: string
+        runs_until:
+          description: When the task reaches its time limit
+          format: date-time
+          type: string
         slice:
           $ref: "#/components/schemas/Slice"
+        started:
+          description: Start of the task's latest run. Another tenant's times are shown only to local users, unless queue.private is set
+          format: date-time
+          type: string
         task:
           description: Absent when it belongs to another tenant
           format: int64
           minimum: 0
           type: integer
         tenant:
-          description: Another tenant is named only to local users of the server's machine, and only if it is one of them
+          description: Another tenant is named only to local users of the server's machine, and only if it is one of them or the tenant models
           type: string
       required:
         - phase
@@ -1260,6 +1272,13 @@ components:
     ModelActivity:
       additionalProperties: false
       properties:
+        gpus:
+          description: Changes of the GPUs needed and held, for up to 24 hours, oldest first
+          items:
+            $ref: "#/components/schemas/ModelGPUCount"
+          type:
+            - array
+            - "null"
         now:
           format: date-time
           type: string
@@ -1567,6 +1586,23 @@ components:
         - host_capacity_mib
         - host_booked_mib
         - engines
+      type: object
+    ModelGPUCount:
+      additionalProperties: false
+      properties:
+        at:
+          format: date-time
+          type: string
+        held_gpus:
+          format: double
+          type: number
+        needed_gpus:
+          format: double
+          type: number
+      required:
+        - at
+        - needed_gpus
+        - held_gpus
       type: object
     ModelGone:
       additionalProperties: false
@@ -2437,6 +2473,34 @@ components:
         - id
         - role
         - created
+      type: object
+    NextGPU:
+      additionalProperties: false
+      properties:
+        ahead:
+          description: Queued tasks that would rank before it
+          format: int64
+          type: integer
+        available:
+          description: GPUs that are free, booked by the caller's tenant and empty, or used by models only until a task wants them
+          format: int64
+          type: integer
+        blocked:
+          $ref: "#/components/schemas/Reason"
+          description: The quota limit that the task would exceed
+        guaranteed:
+          description: The task would be within its tenant's guaranteed quota, and may preempt borrowers
+          type: boolean
+        pool:
+          type: string
+        start:
+          description: Estimated start if no GPU is available, without backfill or preemption; absent if unknown
+          format: date-time
+          type: string
+      required:
+        - pool
+        - available
+        - ahead
       type: object
     NodeType:
       additionalProperties: false
@@ -3397,6 +3461,9 @@ components:
         hardware:
           description: A note on the hardware, for example that the GPUs are fake
           type: string
+        home:
+          description: Home directory of the Unix user that the caller's tasks run as; absent if they have none, or cannot start there
+          type: string
         how:
           description: "Authentication method: token, oidc or certificate"
           type: string
@@ -4065,6 +4132,59 @@ components:
           type:
             - string
             - "null"
+      type: object
+    TaskOverview:
+      additionalProperties: false
+      properties:
+        ended:
+          $ref: "#/components/schemas/TaskRows"
+          description: The latest to end comes first
+        queued:
+          $ref: "#/components/schemas/TaskRows"
+          description: By queue position; tasks that have none come last
+        running:
+          $ref: "#/components/schemas/TaskRows"
+          description: "Tasks that are starting, running, yielding or parked: the caller's first, then the newest"
+      required:
+        - running
+        - queued
+        - ended
+      type: object
+    TaskRow:
+      additionalProperties: false
+      properties:
+        count:
+          description: Number of tasks that the row stands for
+          format: int64
+          type: integer
+        progress:
+          $ref: "#/components/schemas/Progress"
+          description: Of its whole array; absent for another tenant's
+        task:
+          $ref: "#/components/schemas/Task"
+      required:
+        - task
+        - count
+      type: object
+    TaskRows:
+      additionalProperties: false
+      properties:
+        more:
+          description: Number of rows beyond the limit
+          format: int64
+          type: integer
+        rows:
+          items:
+            $ref: "#/components/schemas/TaskRow"
+          type: array
+        tasks:
+          description: Number of matching tasks, including those beyond the limit
+          format: int64
+          type: integer
+      required:
+        - rows
+        - tasks
+        - more
       type: object
     TaskSpec:
       additionalProperties: false
@@ -4884,6 +5004,41 @@ components:
         - compute
         - memory_mib
         - processes
+      type: object
+    UseHistory:
+      additionalProperties: false
+      properties:
+        points:
+          description: Oldest first; periods without samples are left out
+          items:
+            $ref: "#/components/schemas/UsePoint"
+          type: array
+        step_s:
+          description: Seconds that each point covers
+          format: double
+          type: number
+      required:
+        - step_s
+        - points
+      type: object
+    UsePoint:
+      additionalProperties: false
+      properties:
+        at:
+          format: date-time
+          type: string
+        compute:
+          description: Mean compute utilisation of the task's slices, 0 to 1; negative if unknown
+          format: double
+          type: number
+        memory_mib:
+          description: Peak memory on all its GPUs together; negative if unknown
+          format: int64
+          type: integer
+      required:
+        - at
+        - compute
+        - memory_mib
       type: object
     Verdict:
       additionalProperties: false
@@ -6192,6 +6347,34 @@ paths:
       summary: Change some fields of a model and keep the others
       tags:
         - models
+  /v1/next-gpu:
+    get:
+      operationId: next-gpu
+      parameters:
+        - description: "Default: the pool of a submission that names none"
+          explode: false
+          in: query
+          name: pool
+          schema:
+            description: "Default: the pool of a submission that names none"
+            maxLength: 128
+            type: string
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/NextGPU"
+          description: OK
+        default:
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/Problem"
+          description: Error
+      summary: Estimate when the caller would get one more GPU
+      tags:
+        - tasks
   /v1/pools:
     get:
       operationId: list-pools
@@ -6461,6 +6644,81 @@ paths:
       summary: Show the node types, and the aliases that Slurm's commands apply
       tags:
         - pool
+  /v1/task-overview:
+    get:
+      description: Users of the server's machine also get other tenants' unfinished tasks, redacted, unless queue.private is set.
+      operationId: task-overview
+      parameters:
+        - description: Only these states, repeated or comma-separated; active means all unfinished ones
+          explode: true
+          in: query
+          name: state
+          schema:
+            description: Only these states, repeated or comma-separated; active means all unfinished ones
+            items:
+              pattern: ^(active|queued|starting|running|yielding|parked|succeeded|failed|cancelled|expired)(,(active|queued|starting|running|yielding|parked|succeeded|failed|cancelled|expired))*$
+              patternDescription: active, or comma-separated task states
+              type: string
+            type:
+              - array
+              - "null"
+        - explode: false
+          in: query
+          name: tenant
+          schema:
+            maxLength: 128
+            type: string
+        - explode: false
+          in: query
+          name: pool
+          schema:
+            maxLength: 128
+            type: string
+        - description: Words that must all occur in the ID, tenant, user, name or command
+          explode: false
+          in: query
+          name: search
+          schema:
+            description: Words that must all occur in the ID, tenant, user, name or command
+            maxLength: 256
+            type: string
+        - description: Only the tasks of this array, each in a row of its own
+          explode: false
+          in: query
+          name: array
+          schema:
+            description: Only the tasks of this array, each in a row of its own
+            format: int64
+            maximum: 9007199254740992
+            minimum: 0
+            type: integer
+        - description: Most rows in each list
+          explode: false
+          in: query
+          name: limit
+          schema:
+            default: 25
+            description: Most rows in each list
+            format: int64
+            maximum: 1000
+            minimum: 1
+            type: integer
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/TaskOverview"
+          description: OK
+        default:
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/Problem"
+          description: Error
+      summary: List running, queued and ended tasks, with each array in one row
+      tags:
+        - tasks
   /v1/tasks:
     get:
       operationId: list-tasks
@@ -7128,6 +7386,16 @@ paths:
             maximum: 9007199254740992
             minimum: 0
             type: integer
+        - description: At most this many of the last bytes; 0 = no limit
+          explode: false
+          in: query
+          name: tail_bytes
+          schema:
+            description: At most this many of the last bytes; 0 = no limit
+            format: int64
+            maximum: 9007199254740992
+            minimum: 0
+            type: integer
         - description: "Attempt number (its epoch), starting at 1; default: the latest"
           explode: false
           in: query
@@ -7364,6 +7632,36 @@ paths:
                 $ref: "#/components/schemas/Problem"
           description: Error
       summary: Send a signal to a task's processes
+      tags:
+        - tasks
+  /v1/tasks/{id}/use:
+    get:
+      operationId: task-use
+      parameters:
+        - description: ID of the task
+          in: path
+          name: id
+          required: true
+          schema:
+            description: ID of the task
+            format: int64
+            maximum: 9007199254740992
+            minimum: 1
+            type: integer
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/UseHistory"
+          description: OK
+        default:
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/Problem"
+          description: Error
+      summary: Show a task's GPU use over time
       tags:
         - tasks
   /v1/tasks/{id}/wake:

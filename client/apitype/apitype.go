@@ -362,6 +362,8 @@ type Self struct {
 	Hardware string     `json:"hardware,omitempty" doc:"A note on the hardware, for example that the GPUs are fake"`
 
 	SharedHome bool `json:"shared_home,omitempty" doc:"The hosts share their users and home directories (kubernetes.shared_home)"`
+
+	Home string `json:"home,omitempty" doc:"Home directory of the Unix user that the caller's tasks run as; absent if they have none, or cannot start there"`
 }
 
 // Page is one page of a paginated list.

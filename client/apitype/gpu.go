@@ -115,8 +115,12 @@ type GPUReason struct {
 // Holding is a slice of a GPU and the task that holds it.
 type Holding struct {
 	Task   uint64 `json:"task,omitempty" doc:"Absent when it belongs to another tenant"`
-	Tenant string `json:"tenant,omitempty" doc:"Another tenant is named only to local users of the server's machine, and only if it is one of them"`
+	Tenant string `json:"tenant,omitempty" doc:"Another tenant is named only to local users of the server's machine, and only if it is one of them or the tenant models"`
 	Name   string `json:"name,omitempty"`
 	Phase  string `json:"phase"`
 	Slice  Slice  `json:"slice"`
+
+	Started   *time.Time `json:"started,omitempty" doc:"Start of the task's latest run. Another tenant's times are shown only to local users, unless queue.private is set"`
+	RunsUntil *time.Time `json:"runs_until,omitempty" doc:"When the task reaches its time limit"`
+	IdleSince *time.Time `json:"idle_since,omitempty" doc:"Since when the task has not used its GPUs"`
 }

@@ -41,6 +41,15 @@ type ModelActivity struct {
 	Now      time.Time      `json:"now"`
 	Spans    []ModelSpan    `json:"spans,omitempty"`
 	Requests []ModelRequest `json:"requests,omitempty" doc:"Recent requests, up to 50 per model, newest first; a tenant sees only its own"`
+
+	GPUs []ModelGPUCount `json:"gpus,omitempty" doc:"Changes of the GPUs needed and held, for up to 24 hours, oldest first"`
+}
+
+// ModelGPUCount is what the models of all pools needed and held, from one time until the next count.
+type ModelGPUCount struct {
+	At     time.Time `json:"at"`
+	Needed float64   `json:"needed_gpus"`
+	Held   float64   `json:"held_gpus"`
 }
 
 // ModelSavings compares the GPU hours of the model endpoint with the alternatives. docs/savings.md defines them.

@@ -38,6 +38,9 @@ var matrix = map[string]struct {
 	"get-task":        {task(""), "", 404, 200, 200, 200, 200, 200},
 	"cancel-task":     {task(""), "", 404, 200, 403, 403, 200, 200},
 	"explain-task":    {task("/explain"), "", 404, 200, 200, 200, 200, 200},
+	"task-use":        {task("/use"), "", 404, 200, 200, 200, 200, 200},
+	"task-overview":   {at("/v1/task-overview"), "", 200, 200, 200, 200, 200, 200},
+	"next-gpu":        {at("/v1/next-gpu"), "", 200, 200, 200, 200, 200, 200},
 	"attach-task":     {task("/attach"), "", 404, 409, 409, 409, 409, 409}, // 409: authorized, but not a WebSocket
 	"exec-task":       {task("/exec"), "", 404, 409, 403, 403, 409, 409},
 	"forward-task":    {task("/forward?port=80"), "", 404, 409, 403, 403, 409, 409},

@@ -32,7 +32,7 @@ func TestIsolationReads(t *testing.T) {
 	paths := []string{"/v1/whoami", "/v1/tasks", "/v1/tasks?tenant=alice", "/v1/tasks?name=alice-name", "/v1/tasks?state=active&order=desc", "/v1/leases", "/v1/leases?state=running", "/v1/hosts", "/v1/gpus", "/v1/map",
 		"/v1/pools", "/v1/tenants", "/v1/tenants?after=a", "/v1/tenants/alice", "/v1/tenants/alice/secrets", "/v1/report", "/v1/report?by=tenant", "/v1/report?by=day", "/v1/audit", "/v1/audit?tenant=alice", "/v1/tokens", "/metrics"}
 	for _, id := range []uint64{x.ID, l.ID, waits.ID, waits.ID + 3} {
-		for _, rest := range []string{"", "?wait=10ms", "/explain", "/logs", "/logs?follow=true", "/logs?tail=1"} {
+		for _, rest := range []string{"", "?wait=10ms", "/explain", "/use", "/logs", "/logs?follow=true", "/logs?tail=1"} {
 			paths = append(paths, fmt.Sprintf("/v1/tasks/%d%s", id, rest))
 		}
 		paths = append(paths, fmt.Sprintf("/v1/leases/%d", id), fmt.Sprintf("/v1/leases/%d?wait=10ms", id), fmt.Sprintf("/v1/events?task=%d", id))

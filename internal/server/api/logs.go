@@ -29,6 +29,7 @@ type logQuery struct {
 	Follow bool `query:"follow" doc:"Wait for the task to start, and stream until it ends, across restarts"`
 	Tail   int  `query:"tail" minimum:"0" doc:"Only this many of the last lines; 0 = all"`
 
+	LastBytes        int64  `query:"tail_bytes" minimum:"0" doc:"At most this many of the last bytes; 0 = no limit"`
 	RequestedAttempt uint32 `query:"attempt" doc:"Attempt number (its epoch), starting at 1; default: the latest"`
 }
 
@@ -46,7 +47,7 @@ type logReader struct {
 }
 
 func (s *streamAPI) taskLogs(ctx context.Context, in *logQuery) (*huma.StreamResponse, error) {
-	lr := &logReader{s: s.server, logQuery: *in, reportGap: in.Tail == 0}
+	lr := &logReader{s: s.server, logQuery: *in, tailBytes: in.LastBytes, reportGap: in.Tail == 0 && in.LastBytes == 0}
 	lr.Follow = in.Follow && in.RequestedAttempt == 0 // A specific attempt is never followed.
 	t, err := lr.status(ctx)
 	if err != nil {

@@ -17,7 +17,7 @@ type poolAPI struct {
 
 // gpuScope is the caller's scope, with the models that a kept GPU may name.
 func (s *poolAPI) gpuScope(ctx context.Context) query.Scope {
-	scope := scopeOf(ctx)
+	scope := s.queueScope(ctx)
 	if len(s.Loop.PoolsWithFloor()) > 0 {
 		for _, m := range s.models.visibleModels(ctx) {
 			scope.Models = append(scope.Models, m.ID)

@@ -226,6 +226,7 @@ func (a *authenticator) whoami(ctx context.Context, _ *struct{}) (*response[apit
 		Version:    a.Version,
 		Hardware:   a.Hardware,
 		SharedHome: a.SharedHome,
+		Home:       (&submitter{a.server}).homeDir(ctx),
 	}
 	if !c.Expires.IsZero() {
 		out.Expires = &c.Expires

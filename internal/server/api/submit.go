@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"os"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -150,6 +151,27 @@ func (s *submitter) resolveUser(ctx context.Context, spec *work.Spec) error {
 	}
 	spec.User = &p.User
 	return nil
+}
+
+// homeDir returns the home directory of the user that the caller's tasks run as, or "" if they cannot start there.
+func (s *submitter) homeDir(ctx context.Context) string {
+	c := callerFrom(ctx)
+	spec := work.Spec{Tenant: c.Tenant}
+	if !c.Role.AtLeast(asTenant) || s.resolveUser(ctx, &spec) != nil {
+		return ""
+	}
+	if spec.User == nil && c.Kind == auth.KindUser { // A server that is not root runs every task as its own user.
+		spec.User = &work.User{UID: uint32(os.Geteuid())}
+	}
+	if spec.User == nil || !s.SharedHome && (s.HasDefaultImage || s.Loop.OnKubernetes()) {
+		return ""
+	}
+	account, err := people.ByID(spec.User.UID)
+	spec.Dir = account.Home
+	if err != nil || s.checkReferences(&spec) != nil {
+		return ""
+	}
+	return account.Home
 }
 
 // storeSubmitEnv stores the submitter's directory and environment where only the task can read them.

@@ -39,6 +39,7 @@ func (s *taskAPI) routes() {
 		summary: "Cancel a task: SIGTERM, then SIGKILL after the grace period",
 	}, s.cancelTask)
 	s.actionRoutes(g)
+	s.overviewRoutes(g)
 	register(g, op{
 		id:      "explain-task",
 		route:   "GET /v1/tasks/{id}/explain",

@@ -87,6 +87,7 @@ func (r siteReporter) ReportInventory(inv driver.Inventory) { r.applyReport(Inve
 func (r siteReporter) ReportUsage(samples []driver.Sample, interval time.Duration) {
 	r.loop.samples.Store(r.site, samples)
 	r.loop.state.SetSamples(r.loop.latestSamples())
+	r.loop.state.Use.Add(time.Now(), interval, samples)
 	r.loop.viewStale.Store(true)
 	r.applyReport(usageEvent(samples, interval))
 }

@@ -198,3 +198,17 @@ func TestOutageSavesNothing(t *testing.T) {
 	size.Starved = true
 	want("while requests wait", 1)
 }
+
+func TestGPUCountsKeepADayOfChanges(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var r Reading
+		h := New(nil, func() Reading { return r })
+		for _, r.Needed = range []float64{1, 2, 2, 3, 3} {
+			h.Sample()
+			time.Sleep(10 * time.Hour)
+		}
+		if got := h.Activity(0, "", nil).GPUs; len(got) != 2 || got[0].Needed != 2 || got[1].Needed != 3 {
+			t.Errorf("got %+v, want the counts 2 and 3", got)
+		}
+	})
+}

@@ -39,6 +39,7 @@ type History struct {
 	phases      map[engineID]explainedPhase
 	transitions map[string][]transition // by model
 	unserved    map[string]bool         // models whose last request went unserved, until an engine of theirs wakes
+	gpuCounts   []apitype.ModelGPUCount
 	ledger      ledger
 	file        string // where the ledger is saved
 	sampledAt   time.Time
@@ -116,7 +117,7 @@ func appendBounded[T any](list []T, x T, limit int) []T {
 func (h *History) Activity(period time.Duration, tenant string, visible map[string]bool) apitype.ModelActivity {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	a := apitype.ModelActivity{Now: time.Now()}
+	a := apitype.ModelActivity{Now: time.Now(), GPUs: slices.Clone(h.gpuCounts)}
 	counts := map[string]int{}
 	for _, spans := range h.spans { // map order is irrelevant: clients sort them
 		for _, s := range spans {

@@ -135,6 +135,7 @@ func (h *History) Sample() GPUs {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	now := time.Now()
+	h.countGPUs(now, r)
 
 	// A span is a period that one engine spent in one state, so the open spans give the engines' current states.
 	maps.DeleteFunc(h.spans, func(_ string, all []*span) bool {

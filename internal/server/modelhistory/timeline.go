@@ -127,3 +127,14 @@ func breakDownLatency(r *apitype.ModelRequest, u openai.Usage, spans []*span, no
 	r.QueueS = seconds(max(waited-start-wake, 0))
 	r.PausedS = seconds(paused)
 }
+
+// countGPUs records a change of the GPUs that are needed or held. It keeps the count that was in force a day ago.
+func (h *History) countGPUs(now time.Time, r Reading) {
+	const maxCounts, retention = 1000, 24 * time.Hour
+	if n := len(h.gpuCounts); n == 0 || h.gpuCounts[n-1].Needed != r.Needed || h.gpuCounts[n-1].Held != r.Held {
+		h.gpuCounts = appendBounded(h.gpuCounts, apitype.ModelGPUCount{At: now, Needed: r.Needed, Held: r.Held}, maxCounts)
+	}
+	for len(h.gpuCounts) > 1 && now.Sub(h.gpuCounts[1].At) > retention {
+		h.gpuCounts = h.gpuCounts[1:]
+	}
+}

@@ -6,6 +6,7 @@ import (
 	"strconv"
 
 	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/core/elastic"
 	"github.com/gpupool/gpupool/internal/core/engine"
 	"github.com/gpupool/gpupool/internal/core/gpu"
 	"github.com/gpupool/gpupool/internal/core/work"
@@ -167,8 +168,11 @@ func (st *State) holdingToAPI(o work.Owner, s work.Slice, scope Scope) apitype.H
 		if !scope.LocalUser { // nvidia-smi shows it to local users anyway.
 			out.Slice.Use = nil
 		}
-		if scope.seesOwner(t) {
+		if scope.seesOwner(t) || scope.WholeQueue && t != nil && t.IsModelWorker() {
 			out.Tenant = t.Tenant()
+		}
+		if t != nil && scope.WholeQueue {
+			return withTimes(out, t)
 		}
 		return out
 	}
@@ -179,7 +183,18 @@ func (st *State) holdingToAPI(o work.Owner, s work.Slice, scope Scope) apitype.H
 		phase = string(p.Phase)
 		dev = deviceName(p, slices.IndexFunc(p.Slices, func(x work.Slice) bool { return x.GPU == s.GPU && x.Start == s.Start }))
 	}
-	return apitype.Holding{Task: uint64(t.ID), Tenant: t.Tenant(), Name: t.Spec.Name, Phase: phase, Slice: st.sliceToAPI(o, s, dev)}
+	out := apitype.Holding{Task: uint64(t.ID), Tenant: t.Tenant(), Name: t.Spec.Name, Phase: phase, Slice: st.sliceToAPI(o, s, dev)}
+	return withTimes(out, t)
+}
+
+func withTimes(h apitype.Holding, t *engine.Task) apitype.Holding {
+	if t.IsRunning() {
+		h.Started, h.RunsUntil = OptionalTime(t.StartedAt), knownTime(t.RunDeadline())
+		if t.Utilisation.Kind == elastic.Idle {
+			h.IdleSince = OptionalTime(t.Utilisation.Since)
+		}
+	}
+	return h
 }
 
 // addHealth adds a GPU's reported faults, and the verdicts (cordon, drain or broken) that an operator or the driver has

@@ -14,6 +14,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/server/accounting"
 	"github.com/gpupool/gpupool/internal/server/rollout"
+	"github.com/gpupool/gpupool/internal/server/usehistory"
 	"github.com/gpupool/gpupool/internal/site/driver"
 )
 
@@ -25,6 +26,7 @@ type State struct {
 	*engine.Engine
 	Ledger   *accounting.Ledger
 	Rollouts *rollout.Controller
+	Use      usehistory.History // It has a lock of its own.
 
 	samples atomic.Pointer[map[sliceKey]apitype.Use]
 }
@@ -62,6 +64,8 @@ type Scope struct {
 	All       bool
 	Tenant    string
 	LocalUser bool // the caller is a Unix user of the server's machine
+
+	WholeQueue bool // it sees the size, state and times of other tenants' unfinished tasks
 
 	Models []string // those that the caller may know of; only queries of GPUs need it
 }

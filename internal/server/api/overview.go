@@ -1,0 +1,47 @@
+package api
+
+import (
+	"cmp"
+	"context"
+
+	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/server/loop/query"
+)
+
+// overviewRoutes registers the summaries that a client could otherwise get only by reading every task, or not at all.
+func (s *taskAPI) overviewRoutes(g group) {
+	register(g, op{
+		id:          "task-overview",
+		route:       "GET /v1/task-overview",
+		summary:     "List running, queued and ended tasks, with each array in one row",
+		description: "Users of the server's machine also get other tenants' unfinished tasks, redacted, unless queue.private is set.",
+	}, s.taskOverview)
+	register(g, op{id: "next-gpu", route: "GET /v1/next-gpu", summary: "Estimate when the caller would get one more GPU"}, s.nextGPU)
+	register(g, op{id: "task-use", route: "GET /v1/tasks/{id}/use", summary: "Show a task's GPU use over time"}, s.taskUse)
+}
+
+// queueScope is the caller's scope, with the others' unfinished tasks if it may see those.
+func (s *server) queueScope(ctx context.Context) query.Scope {
+	scope := scopeOf(ctx)
+	scope.WholeQueue = scope.LocalUser && !s.PrivateQueue
+	return scope
+}
+
+func (s *taskAPI) taskOverview(ctx context.Context, in *query.OverviewFilter) (*response[apitype.TaskOverview], error) {
+	out, nameWorker := s.Loop.Overview(s.queueScope(ctx), *in), s.workerNamer()
+	for i := range out.Running.Rows {
+		nameWorker(&out.Running.Rows[i].Task)
+	}
+	return respond(out, nil)
+}
+
+func (s *taskAPI) nextGPU(ctx context.Context, in *struct {
+	Pool string `query:"pool" maxLength:"128" doc:"Default: the pool of a submission that names none"`
+}) (*response[apitype.NextGPU], error) {
+	c := callerFrom(ctx)
+	return respond(s.Loop.NextGPU(s.Loop.PoolOrFirst(cmp.Or(in.Pool, s.DefaultPool)), cmp.Or(c.Tenant, s.defaultTenant(c))), nil)
+}
+
+func (s *taskAPI) taskUse(ctx context.Context, in *IDPath) (*response[apitype.UseHistory], error) {
+	return respond(s.Loop.UseHistory(scopeOf(ctx), in.ID))
+}
