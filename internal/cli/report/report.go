@@ -69,7 +69,7 @@ samples is shown as unknown and is left out of the idle percentages.
 Models are compared with dedicated GPUs and static packing, beside their share of good requests.
 
 Days are in UTC, and the last 400 are kept. docs/savings.md defines every figure and says what is
-not counted. The web UI plots them under Savings.`,
+not counted. The web UI plots them under Usage.`,
 		Example: `  gpupool report
   gpupool report --since 7d --by tenant
   gpupool report --since 2026-11-01 --until 2026-11-30 --price 2.50`,

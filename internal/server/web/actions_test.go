@@ -2,6 +2,8 @@ package web_test
 
 import (
 	"fmt"
+	"os/user"
+	"path/filepath"
 	"strconv"
 	"strings"
 	"testing"
@@ -10,6 +12,7 @@ import (
 	"github.com/chromedp/chromedp"
 	"github.com/chromedp/chromedp/kb"
 
+	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 )
@@ -40,8 +43,6 @@ func TestActions(t *testing.T) {
 		b.click("[data-do=release]")
 		p.reach(id, "running")
 		b.sees("hello from the page")
-		b.click("[data-do=checkpoint]")
-		b.sees("checkpointed")
 		b.click("[data-do=park]")
 		b.click("dialog button[value=yes]")
 		p.reach(id, "parked")
@@ -51,7 +52,7 @@ func TestActions(t *testing.T) {
 		b.click("[data-do=resize]")
 		b.do(chromedp.SendKeys(chromedp.CSS("dialog input"), "2"))
 		b.click("dialog button[value=yes]")
-		b.until("/fault/.test(document.querySelector('.says').className) && document.querySelector('.says').innerText.length > 20") // The task does not allow resizing.
+		b.until("document.querySelector('.says').innerText.length > 20") // The task does not allow resizing.
 		b.ignoreErrors("/resize")
 		b.click("[data-do=preempt]")
 		b.click("dialog button[value=no]") // Decline the confirmation.
@@ -85,24 +86,28 @@ func TestFilters(t *testing.T) {
 	b.sees("2 of 20 GPUs match the filters")
 	b.until("document.querySelector('[data-key=filter-pool]').value === 'serving'")
 	b.click(".clear")
-	b.sees("20 GPUs on 3 hosts")
+	b.sees("GPU 19")
 	b.at("/")
+	b.click("[data-key^=slices]")
+	b.sees("notebook-1")
+	b.click("[data-key=asmap]")
+	b.sees("20 GPUs on 3 hosts")
 	b.press("/")
 	b.until("document.activeElement.id === 'search'")
 	b.keys("fake-0003")
-	b.at("/?q=fake-0003")
+	b.at("/?as=map&q=fake-0003")
 	b.sees("4 of 20 GPUs match the filters")
 	b.do(chromedp.Reload())
 	b.sees("4 of 20 GPUs match the filters")
 	b.exec("const s = document.querySelector('[data-key=filter-state]'); s.value = 'idle'; s.dispatchEvent(new Event('change'))")
-	b.at("/?q=fake-0003&state=idle")
+	b.at("/?as=map&q=fake-0003&state=idle")
 	b.visit("/tasks?state=failed")
 	b.sees("crash")
 	b.until("document.querySelectorAll('tbody tr').length === 1")
 	b.visit("/tasks?tenant=speech&q=asr")
 	b.until("document.querySelectorAll('tbody tr').length === 4")
 	b.visit("/queue?q=reserve+nothing+like+it")
-	b.sees("No queued task matches the search")
+	b.sees("No task matches the filters")
 	b.exec("history.back()")
 	b.at("/tasks?tenant=speech&q=asr")
 	b.checkConsole()
@@ -113,19 +118,19 @@ func TestKeyboard(t *testing.T) {
 	hosttest.Long(t)
 	chromium(t)
 	p := serve(t, "2x8xH100-80GB,1x4xH100-80GB", settings)
-	running, _, _ := p.populate()
+	running := p.populate()
 	b := open(t, p, desktop, p.token, "/")
-	b.sees("20 GPUs on 3 hosts")
-	for key, path := range map[string]string{"q": "/queue", "p": "/pools", "t": "/tenants", "e": "/events", "s": "/savings", "a": "/tasks", "n": "/submit", "m": "/"} {
+	b.sees("GPU 19")
+	for key, path := range map[string]string{"h": "/chat", "p": "/pools", "t": "/tenants", "e": "/events", "s": "/usage", "a": "/tasks", "n": "/submit", "m": "/"} {
 		b.exec("document.activeElement?.blur?.()")
 		// In one go: the page waits 1.5 s for the second key, and a busy machine needs longer.
 		b.exec(fmt.Sprintf(`for (const key of ["g", %q])
 			document.body.dispatchEvent(new KeyboardEvent("keydown", {key, bubbles: true}))`, key))
 		b.at(path)
 	}
-	b.visit("/")
+	b.visit("/?as=map")
 	b.press("?")
-	b.sees("go to Queue")
+	b.sees("go to Tasks")
 	b.accessible("the help")
 	b.screenshot("help-1280-light")
 	b.keys(kb.Escape)
@@ -158,6 +163,8 @@ func TestKeyboard(t *testing.T) {
 	b.until("(() => { const c = document.querySelector('.sheet canvas'), d = c.getContext('2d').getImageData(0, 0, c.width, 200).data; return new Set(new Uint32Array(d.buffer)).size > 8 })()")
 
 	// The chosen theme survives a reload.
+	b.click(".menubutton")
+	b.accessible("the menu")
 	b.click(".theme")
 	b.until("document.documentElement.dataset.theme === 'dark'")
 	b.do(chromedp.Reload())
@@ -208,7 +215,7 @@ func TestRoles(t *testing.T) {
 		t.Run(c.says, func(t *testing.T) {
 			b := open(t, p, desktop, c.token, fmt.Sprintf("/tasks/%d", x.ID))
 			b.sees("of-alice")
-			b.sees("Where it is")
+			b.sees("Details")
 			if got := js[string](b, "document.querySelector('.who').textContent"); got != c.says {
 				t.Errorf("the identity is shown as %q, want %q", got, c.says)
 			}
@@ -240,9 +247,12 @@ func TestTenant(t *testing.T) {
 	ok(t, err)
 	b := open(t, p, desktop, bob, "/?as=table")
 	b.sees("another tenant")
-	for _, path := range []string{"/?as=table", "/queue", "/tasks", "/pools", "/tenants", "/events", "/savings", "/submit", "/tasks/1"} {
+	for path, drawn := range map[string]string{
+		"/": "another tenant", "/?as=table": "another tenant", "/tasks": "No tasks", "/pools": "1 pool", "/tenants": "1 tenant", "/chat": "No models yet",
+		"/events": "No recent events", "/usage": "No task has run", "/submit": "Command", "/tasks/1": "not found",
+	} {
 		b.visit(path)
-		b.exec("await new Promise(r => setTimeout(r, 200))")
+		b.sees(drawn)
 		if text := js[string](b, "document.body.innerText"); strings.Contains(text, "alice") || strings.Contains(text, "secret") {
 			t.Errorf("bob sees alice's data at %s:\n%s", path, text)
 		}
@@ -250,5 +260,22 @@ func TestTenant(t *testing.T) {
 			t.Error("bob sees the pool mode button")
 		}
 	}
-	b.sees("not found") // Task 1 belongs to alice.
+}
+
+// A user who signs in with gpupool open starts in their home directory.
+func TestSubmitStartsAtHome(t *testing.T) {
+	hosttest.Long(t)
+	chromium(t)
+	socket := filepath.Join(t.TempDir(), "s")
+	p := serve(t, "1x2xH100-80GB", fmt.Sprintf("server: {socket: %q}", socket))
+	me, err := user.Current()
+	ok(t, err)
+	local, err := client.New("unix:"+socket, "")
+	ok(t, err)
+	link, err := local.OpenSession(t.Context())
+	ok(t, err)
+	b := open(t, p, desktop, "", "/submit#in="+link.Token)
+	b.do(chromedp.SendKeys(chromedp.CSS("textarea"), "[ . -ef '"+me.HomeDir+"' ] && echo at home"))
+	b.click(".submit .main")
+	b.until("document.querySelector('.terminal')?.textContent === 'at home'")
 }

@@ -37,7 +37,7 @@ func chromium(t testing.TB) string {
 }
 
 // testTimeout bounds a whole browser test. It is generous, for loaded machines.
-const testTimeout = 8 * time.Minute
+const testTimeout = 15 * time.Minute
 
 // waitTimeout bounds the wait for one condition.
 const waitTimeout = 3 * time.Minute
@@ -58,6 +58,7 @@ type screen struct {
 
 var (
 	desktop = screen{1280, 800, "light"}
+	laptop  = screen{1280, 650, "light"} // what a browser leaves of a small screen
 	phone   = screen{390, 844, "light"}
 )
 
@@ -251,7 +252,7 @@ func (b *tab) fits(where string) {
 	}
 }
 
-// accessible fails the test if axe finds a serious or critical violation.
+// accessible fails the test if axe finds any violation.
 func (b *tab) accessible(where string) {
 	b.t.Helper()
 	source, err := os.ReadFile("testdata/axe/axe.min.js")
@@ -266,11 +267,6 @@ func (b *tab) accessible(where string) {
 	}
 	ok(b.t, json.Unmarshal([]byte(found), &faults))
 	for _, f := range faults {
-		text := fmt.Sprintf("%s: axe finds (%s) %s: %s\n  %s", where, f.Impact, f.ID, f.Help, strings.Join(f.Nodes, "\n  "))
-		if f.Impact == "serious" || f.Impact == "critical" {
-			b.t.Error(text)
-		} else {
-			b.t.Log(text)
-		}
+		b.t.Errorf("%s: axe finds (%s) %s: %s\n  %s", where, f.Impact, f.ID, f.Help, strings.Join(f.Nodes, "\n  "))
 	}
 }

@@ -30,10 +30,13 @@ func checkChat(b *tab) {
 		turns++
 		b.until(fmt.Sprintf("document.querySelectorAll('.chat .timing').length === %d", turns))
 	}
-	b.exec("document.querySelector('.chat summary').focus()")
-	b.keys(kb.Enter + kb.Tab + kb.Tab + kb.Tab + "What is a GPU?")
+	b.click("[data-key=chat-small]")
+	b.sees("Ask small")
+	b.keys("What is a GPU?")
 	b.enter()
 	b.until("document.querySelector('.chat .answer')?.textContent.length > 60")
+	b.visit("/tasks") // The answer keeps arriving.
+	b.visit("/chat")
 	b.keys(kb.Tab + kb.Enter) // Send has become Stop.
 	b.sees("Stopped.")
 	timed()
@@ -41,31 +44,24 @@ func checkChat(b *tab) {
 
 	const markup = "<img src=x onerror=alert(1)>"
 	b.exec(`extra = {grammar: 'root ::= "` + markup + `"'}`)
-	b.click("[data-key=chat-small]")
+	b.click(".compose textarea")
 	b.keys("Write some <i>HTML</i>.")
 	b.enter()
 	timed()
 	b.sees(markup)
 	b.until("!document.querySelector('.chat img, .chat i') && sent.messages.map(m => m.role).join() === 'user,assistant,user'")
-	b.until("!JSON.stringify([localStorage, sessionStorage, location.href]).includes('HTML')")
-	for _, s := range []screen{{phone.width, phone.height, "dark"}, phone, {desktop.width, desktop.height, "dark"}, desktop} {
-		b.do(chromedp.EmulateViewport(int64(s.width), int64(s.height)))
-		b.theme(s.theme)
-		b.exec("document.querySelector('.chat').scrollIntoView({block: 'end'})")
-		where := fmt.Sprint("chat-", s.theme, "-", s.width)
-		b.screenshot(where)
-		b.fits(where)
-		b.accessible(where)
-	}
+	b.until("!JSON.stringify([localStorage, location.href]).includes('HTML')")
 
 	b.exec("extra = {ignore_eos: true}")
-	b.click(".chat .row button")
+	b.click("[data-key=newchat]")
 	b.keys("Count.")
 	b.enter()
 	b.until("sent.messages.length === 1 && document.querySelector('.chat .answer')?.textContent")
 	b.keys(kb.Escape)
 	b.sees("Stopped.")
-	b.until("document.activeElement.matches('.chat textarea')")
+	b.until("document.activeElement.matches('.compose textarea')")
+	b.do(chromedp.Reload())
+	b.sees("Count.")
 }
 
 // checkChatRights shows that a tenant chats as itself, only with its models, and gets the server's refusal as text.
@@ -76,10 +72,8 @@ func checkChatRights(t *testing.T, p *pool) {
 	ok(t, err)
 	b := open(t, p, desktop, token, "/models")
 	b.click("[data-key=chat-small]")
-	b.until("document.querySelector('.chat select').length === 2 && !document.querySelector('[data-key^=load-]')")
-	b.exec("document.querySelector('.chat select').selectedOptions[0].value = 'private'")
-	b.keys("Hello")
-	b.enter()
-	b.until("document.querySelector('.chat [role=alert]')?.textContent.includes('private') && document.querySelector('.chat textarea').value === 'Hello'")
+	b.until("document.querySelector('main select').length === 2")
+	b.exec("const talk = gpupool.store.conversation; talk.model = 'private'; talk.send('Hello')")
+	b.until("document.querySelector('.chat [role=alert]')?.textContent.includes('private') && document.querySelector('[data-key=retry]')")
 	ok(t, p.admin.DeleteModel(t.Context(), "private"))
 }

@@ -19,8 +19,12 @@ func TestModels(t *testing.T) {
 		ok(t, err)
 	}
 	b := open(t, p, desktop, p.token, "/models")
-	b.sees("2 models: 2 cold")
+	b.sees("2 cold")
 	checkChat(b)
+	b.visit("/models?model=small")
+	b.sees("stopped")
+	b.sees("0 failed")
+	b.visit("/models")
 	b.sees("1 awake")
 	b.fits("models")
 	b.accessible("models")

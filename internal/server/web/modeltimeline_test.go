@@ -49,7 +49,7 @@ func TestModelTimeline(t *testing.T) {
 	p := serve(t, "1x5xH100-80GB", "")
 	for _, s := range []screen{desktop, {phone.width, 1800, "dark"}} {
 		b := open(t, p, s, p.token, "/queue")
-		b.sees("Queue")
+		b.sees("The queue is empty")
 		b.exec(fmt.Sprintf(`const real = fetch, answers = %s; window.fetch = async (url, options) => {
 			const answer = answers[url.split('?')[0]]
 			return answer ? Response.json(answer) : real(url, options)
@@ -63,12 +63,13 @@ func TestModelTimeline(t *testing.T) {
 			b.accessible(name)
 		}
 		b.visit("/models")
-		b.click("[data-key=example]")
-		check("forty", "GPU 4", markupName, "87.5 %", "42 %", "11.5 s / 11.5 s", "queue 9.0 s", "prefill 500 ms", p.url+"/v1/chat/completions", `onerror='\''alert(\"1\")'\''>`)
-		b.click("[data-key^=model-]")
+		check("forty", "GPU 4", markupName, "87.5 %", "42 %", "11.5 s / 11.5 s", "queue 9.0 s", "prefill 500 ms")
+		b.visit("/keys")
+		check("example", p.url+"/v1/chat/completions", `onerror='\''alert(\"1\")'\''>`)
+		b.visit("/models?q=onerror")
 		b.until("document.querySelectorAll('.phases').length === 1 && document.querySelectorAll('.swaplane .swap:not(.faded)').length === 2 && !document.querySelector('main img')")
 		b.visit("/savings")
-		b.until("document.querySelector('.chart path')?.getAttribute('d').split('L').length === 80")
+		b.until("document.querySelector('.plot .line')?.getAttribute('d').split('L').length === 80")
 		check("model-savings", "88 %", "64 %", "97 %")
 		b.checkConsole()
 	}

@@ -16,30 +16,28 @@ func TestRetriesAndDrafts(t *testing.T) {
 	chromium(t)
 	p := serve(t, "1x2xH100-80GB", "")
 	p.tenant("llm", apitype.TenantSpec{})
-	gang := p.submit(apitype.TaskSpec{Name: "gang", Tenant: "llm", GPUs: "1", Members: 2, Hold: true})
+	gang := p.submit(apitype.TaskSpec{Name: "gang", Tenant: "llm", GPUs: "1", Members: 2})
 	b := open(t, p, desktop, "", "/")
-	b.sees("Token")
+	b.sees("gpupool open")
 	b.exec(`const real = fetch, failed = new Set();
 		window.fetch = (path, how) => {
-			if (!/map|events.task/.test(path) || failed.has(path)) return real(path, how);
+			if (/events.task/.test(path) ? window.recovered : !/map/.test(path) || failed.has(path)) return real(path, how);
 			failed.add(path);
 			return Promise.reject(new TypeError("the first try fails"));
 		}`)
 	b.do(chromedp.SendKeys(chromedp.CSS("#token"), p.token+"\r"))
 	b.sees("GPU 0")
-	b.exec("gpupool.store.tasksAt = Infinity") // Suspend the periodic refresh.
 	b.visit(fmt.Sprintf("/tasks/%d", gang.ID))
 	b.sees("The server cannot be reached")
-	b.exec("gpupool.store.tasksAt = -1e9") // Make a refresh due.
-	b.sees("Events")
+	b.exec("window.recovered = true")
+	b.sees("History")
 	b.until("document.querySelectorAll('[aria-label=Member] option').length === 2")
 
 	b.visit("/submit")
 	b.until("document.querySelector('select[name=tenant]')?.value === ''") // No tenant is preselected.
-	b.exec("document.querySelector('textarea').focus()")                   // A focused form is not re-rendered.
 	b.do(chromedp.SendKeys(chromedp.CSS("textarea"), "echo my draft"))
 	b.visit("/queue")
-	b.sees("Why it is queued")
+	b.sees("The queue is empty")
 	b.visit("/submit")
 	b.until("document.querySelector('textarea')?.value === 'echo my draft'")
 	b.checkConsole()
@@ -52,13 +50,15 @@ func TestRetriesAndDrafts(t *testing.T) {
 		"a command that contains a time": {`import("/page/net.js").then(({call}) => call("/v1/tasks", {method: "POST",
 			body: {tenant: "llm", gpus: "1", hold: true, command: ["date", "-d", "2026-12-22 09:30Z"]}}))
 			.then((task) => task.command[2])`, "2026-12-22 09:30Z"},
-		"the axis of a chart by day": {`import("/page/chart.js").then(({chart}) => {
-			const c = chart("", []);
-			c.show([1, 3].map((day) => ({at: Date.UTC(2026, 11, day)})));
-			return [...c.element.querySelectorAll("[y='252']")].map((x) => x.textContent).join() })`, "1 Dec,2 Dec,3 Dec"},
-		"a run whose events are forgotten": {`import("/page/timeline.js").then(({segments}) => segments({state: "failed",
-			submitted: "2026-12-01T09:00Z", started: "2026-12-01T10:00Z", ended: "2026-12-01T14:00Z"}, [])
-			.map((s) => s.state + " " + (s.to - s.from) / 3600000).join())`, "queued 1,running 4,failed 0"},
+		"a plot by day, with a gap": {`import("/page/plot.js").then(({plot, dayMs}) => {
+			const periods = [1, 3].map((day) => Date.UTC(2026, 11, day)).map((from) => ({from, to: from + dayMs, n: 1}));
+			const figure = plot({periods, days: true, series: [{key: "n"}]});
+			return figure.querySelectorAll(".line").length + " lines: " + [...figure.lastChild.children].map((x) => x.textContent) })`, "2 lines: 1 Dec,2 Dec,3 Dec"},
+		"a node that is redrawn": {`Promise.all([import("/page/dom.js"), import("/page/redraw.js")]).then(([{el}, {redraw}]) => {
+			const button = el("button", {disabled: true}, "old"), box = el("div", null, button, "rest");
+			redraw(box, el("button", {onclick: () => box.append("clicked")}, "new"));
+			button.click();
+			return box.innerHTML })`, "<button>new</button>clicked"},
 	} {
 		if got := js[string](b, x.is); got != x.want {
 			t.Errorf("%s: got %s, want %s", what, got, x.want)

@@ -39,6 +39,10 @@ func TestMain(m *testing.M) {
 	if len(os.Args) > 1 && os.Args[1] == inspect.Command {
 		os.Exit(inspect.Main(os.Stdin))
 	}
+	if len(os.Args) > 2 && os.Args[1] == engineCommand {
+		fmt.Println(runCannedEngine(os.Args[2]))
+		os.Exit(1)
+	}
 	code := m.Run()
 	if browser.ctx != nil {
 		chromedp.Cancel(browser.ctx) //nolint:errcheck // it ends in any case
@@ -189,12 +193,12 @@ func (p *pool) reach(id uint64, state string) {
 }
 
 // populate creates tenants, tasks and leases in every state that the UI shows.
-func (p *pool) populate() (running, waiting, failed uint64) {
+func (p *pool) populate() (running uint64) {
 	p.tenant("vision", apitype.TenantSpec{LimitGPUs: 12, Guarantee: 4, MaxWaiting: 50})
 	p.tenant("speech", apitype.TenantSpec{Guarantee: 2})
 	p.tenant("llm", apitype.TenantSpec{LimitGPUs: 40})
 	running = p.submit(apitype.TaskSpec{Name: "finetune", Tenant: "llm", Pool: "research", GPUs: "2", Class: "training", Estimate: "2h", MaxRuntime: "4h"}).ID
-	failed = p.submit(apitype.TaskSpec{Name: "crash", Tenant: "llm", Pool: "research", GPUs: "1/7", Command: []string{"sh", "-c", "echo CUDA error: out of luck >&2; exit 3"}}).ID
+	failed := p.submit(apitype.TaskSpec{Name: "crash", Tenant: "llm", Pool: "research", GPUs: "1/7", Command: []string{"sh", "-c", "echo CUDA error: out of luck >&2; exit 3"}}).ID
 	lines := "* 0.7 0.5\n"
 	lease := func(tenant, pool, name, gpus string, use float64) {
 		l, err := p.admin.CreateLease(p.t.Context(), apitype.LeaseSpec{Name: name, Tenant: tenant, Pool: pool, GPUs: gpus, LeaseTTL: "2h"}, "")
@@ -215,7 +219,7 @@ func (p *pool) populate() (running, waiting, failed uint64) {
 	p.load(lines)
 	p.reach(running, "running")
 	p.reach(failed, "failed")
-	waiting = p.submit(apitype.TaskSpec{Name: "pretrain", Tenant: "llm", Pool: "research", GPUs: "8", Members: 2, Estimate: "6h", Priority: "high"}).ID
+	p.submit(apitype.TaskSpec{Name: "pretrain", Tenant: "llm", Pool: "research", GPUs: "8", Members: 2, Estimate: "6h", Priority: "high"})
 	p.submit(apitype.TaskSpec{Name: "sweep", Tenant: "vision", Pool: "research", GPUs: "3", Estimate: "1h", MaxRuntime: "2h", Priority: "low"})
 	p.submit(apitype.TaskSpec{Name: "eval", Tenant: "speech", Pool: "research", GPUs: "8", Estimate: "30m"})
 	p.submit(apitype.TaskSpec{Name: "held-back", Tenant: "speech", Pool: "serving", GPUs: "1", Hold: true})
@@ -225,7 +229,7 @@ func (p *pool) populate() (running, waiting, failed uint64) {
 		use := t.Members[0].Slices[0].Use
 		return use != nil && use.Compute > 0.5
 	})
-	return running, waiting, failed
+	return running
 }
 
 func ok(t testing.TB, err error) {

@@ -3,10 +3,15 @@ package web_test
 import (
 	"context"
 	"fmt"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"github.com/chromedp/cdproto/cdp"
+	"github.com/chromedp/cdproto/network"
+	"github.com/chromedp/chromedp"
 
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/site/hosttest"
@@ -84,6 +89,48 @@ func BenchmarkTenThousand(t *testing.B) {
 	frames("filtered", "")
 	b.visit("/events")
 	frames("events", "")
+}
+
+// BenchmarkSweep measures how soon each page is drawn with an empty cache, with 1,000 busy GPUs and a queued sweep
+// of 10,000 tasks. Leases hold the GPUs, so that no processes compete with the browser. Run it with -benchtime 5x.
+func BenchmarkSweep(t *testing.B) {
+	chromium(t)
+	p := serve(t, "125x8xH100-80GB", "queue:\n  capacity: 0\n  ask_for_more_at: 0\n")
+	p.load("* 0.7 0.4\n")
+	for range 1000 {
+		_, err := p.admin.CreateLease(t.Context(), apitype.LeaseSpec{GPUs: "1", LeaseTTL: "1h"}, "")
+		ok(t, err)
+	}
+	p.reach(1000, "running")
+	sweep := p.submit(apitype.TaskSpec{Name: "sweep", Array: "1-10000", MaxRuntime: "1h"}).ID
+	t.Cleanup(func() { p.admin = nil }) // No process runs, and cancelling the leases would start a thousand.
+	b := open(t, p, desktop, p.token, "/healthz")
+	for _, view := range []struct{ name, path, drawn string }{
+		{"gpus", "/", ".gpupage:has(.sheet) .queuehead li"},
+		{"tasks", "/tasks", ".position"},
+		{"sweep", fmt.Sprint("/tasks?array=", sweep), ".position"},
+		{"task", taskPath(sweep + 9999), ".reason"},
+		{"usage", "/usage", ".tenant"},
+	} {
+		t.Run(view.name, func(t *testing.B) {
+			b.t = t
+			var times []float64
+			for t.Loop() {
+				send(b, network.ClearBrowserCache, cdp.Empty{})
+				b.do(chromedp.Navigate(p.url + view.path))
+				times = append(times, js[float64](b, fmt.Sprintf(`(async () => {
+					while (!document.querySelector(%q)) await new Promise(requestAnimationFrame);
+					await new Promise(requestAnimationFrame);
+					return performance.now();
+				})()`, view.drawn)))
+				b.screenshot("thousand-" + view.name)
+			}
+			slices.Sort(times)
+			t.ReportMetric(0, "ns/op")
+			t.ReportMetric(times[len(times)/2], "median-ms")
+			t.ReportMetric(slices.Max(times), "max-ms")
+		})
+	}
 }
 
 // churn creates and releases perSecond leases each second. Each causes about seven events.

@@ -1,5 +1,5 @@
 // Package web serves the static files of the web UI. The UI is an ordinary API client that uses its user's token:
-// it loads all GPUs once, and then follows the event stream (docs/use.md).
+// it loads all GPUs once, and then follows the event stream (docs/web-ui.md).
 package web
 
 import (
@@ -63,7 +63,8 @@ func assetName(p string) string {
 	}
 	view, rest, hasRest := strings.Cut(strings.TrimPrefix(p, "/"), "/")
 	switch view {
-	case "", "queue", "calendar", "models", "pools", "tenants", "savings", "events", "submit":
+	case "", "models", "chat", "usage", "submit", "keys", "bookings", "pools", "tenants", "events",
+		"queue", "calendar", "savings": // The UI redirects these three, which earlier releases had.
 		if !hasRest {
 			return "index.html"
 		}

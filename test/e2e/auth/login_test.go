@@ -161,9 +161,9 @@ func TestKeycloak(t *testing.T) {
 		do := newBrowser(t)
 		do(chromedp.Navigate("http://"+addr), chromedp.Click(chromedp.CSS("#provider")))
 		signIn(do, "admin")
-		do(chromedp.WaitVisible(chromedp.CSS(`a[href="/tenants"]`)))
+		do(chromedp.WaitVisible(chromedp.CSS(".menubutton")))
 		time.Sleep(25 * time.Second) // The session must outlive Keycloak's token, which lasts 20 s by the real clock.
-		do(chromedp.Navigate("http://"+addr+"/tenants"), chromedp.WaitVisible(chromedp.CSS(`a[href="/tenants"]`)))
+		do(chromedp.Navigate("http://"+addr+"/tenants"), chromedp.WaitVisible(chromedp.CSS("table.list")))
 		if log := admin("audit", "-o", "json").Stdout; !regexp.MustCompile(`open-session.*admin@example\.org|admin@example\.org.*open-session`).MatchString(log) {
 			t.Errorf("the audit log lacks the sign-in:\n%s", log)
 		}

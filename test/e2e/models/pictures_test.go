@@ -64,11 +64,11 @@ func TestPictures(t *testing.T) {
 		width, height     int64
 		waitFor, scrollTo string // selectors
 	}{
-		{"timeline", "/models", "light", 1280, 820, ".swaplane", "body"},
+		{"timeline", "/models", "light", 1280, 960, ".swaplane", "body"},
 		{"narrow", "/models", "light", 390, 1800, ".swaplane", "body"},
 		{"dark", "/models", "dark", 1280, 2400, ".swaplane", "body"},
-		{"requests", "/models", "light", 1280, 420, ".swaplane", "table + .heading"},
-		{"savings", "/savings", "light", 1280, 640, ".tiles ~ .card path", "body"},
+		{"requests", "/models", "light", 1280, 420, ".swaplane", ".requests"},
+		{"usage", "/usage", "light", 1280, 800, ".comparison", "body"},
 	} {
 		_, err := chromedp.Call(ctx, emulation.SetEmulatedMedia, emulation.SetEmulatedMediaParams{Features: []*emulation.MediaFeature{{Name: "prefers-color-scheme", Value: p.theme}}})
 		harness.Must(s.t, err)

@@ -7,7 +7,7 @@ export function el(tag, props, ...kids) {
   const e = document.createElement(tag);
   for (const [k, v] of Object.entries(props || {})) {
     if (v == null || v === false) continue;
-    if (k.startsWith('on')) e.addEventListener(k.slice(2), v);
+    if (k.startsWith('on')) e[k] = v;
     else if (k === 'value') { e.value = v; if (tag === 'button' || tag === 'option') e.setAttribute('value', v); }
     else e.setAttribute(k, v === true ? '' : v);
   }
@@ -49,7 +49,7 @@ export function table(caption, columns, rows, empty) {
   return el('table', { class: 'list' }, el('caption', { class: 'unseen' }, caption), el('thead', null, head), el('tbody', null, body));
 }
 
-// link leads to another view without a reload (main.js listens for it).
+// link leads to another view without a reload (frame.js listens for it).
 export function link(href, props, ...kids) {
   return el('a', { href, 'data-view': '', 'data-key': href, ...props }, ...kids);
 }

@@ -1,13 +1,15 @@
 // What happens, in words, newest first.
 import { el, fill, link } from './dom.js';
 import { matcher } from './filters.js';
-import { clock, count, kindWord } from './words.js';
+import { history } from './net.js';
+import { isMilestone } from './taskdetails.js';
+import { clock, count } from './words.js';
 
 const shown = 200;
 
 export function events(root, store, at) {
-  let filters = at.filters, still = false, timer = null, drawn = 0;
-  const list = el('ol', { class: 'told all', 'aria-label': 'Events, newest first' });
+  let filters = at.filters, still = false, timer = null, drawn = 0, past = null;
+  const list = el('ol', { class: 'card told all', 'aria-label': 'Events, newest first' });
   const says = el('span', { class: 'dim', role: 'status' });
   const pause = el('button', { 'data-key': 'pause', 'aria-pressed': 'false', onclick: () => {
     still = !still;
@@ -17,25 +19,38 @@ export function events(root, store, at) {
   } }, 'Pause');
   fill(root, el('div', { class: 'tools row' }, pause, says), list);
 
+  // loadPast needs the map, which says where the stream stands.
+  async function loadPast() {
+    past = [];
+    try {
+      past = await history(0, Math.max(store.fleet.seq - 10 * shown, 0));
+      render();
+    } catch (e) { says.textContent = e.message; }
+  }
+
   function render() {
     timer = null;
     drawn = performance.now();
     const match = matcher(filters.q);
     const out = [];
-    for (let i = store.events.length - 1; i >= 0 && out.length < shown; i--) {
-      const ev = store.events[i];
+    const known = [...past ?? [], ...store.events.filter((ev) => ev.seq > (past?.at(-1)?.seq ?? 0))].filter(isMilestone);
+    for (let i = known.length - 1; i >= 0 && out.length < shown; i--) {
+      const ev = known[i];
       if (filters.tenant && ev.tenant !== filters.tenant) continue;
       if (match && !match(`${ev.text} ${ev.kind} #${ev.task || ''} ${ev.tenant || ''}`)) continue;
-      out.push(el('li', null, el('time', { datetime: ev.at }, clock(ev.at, true)), el('span', { class: 'kind' }, kindWord(ev.kind)),
-        ev.task ? link('/tasks/' + ev.task, { 'data-key': 'ev' + ev.seq }, `#${ev.task} of ${ev.tenant}`) : null, el('span', null, ev.text)));
+      out.push(el('li', null, el('time', { datetime: ev.at }, clock(ev.at, true)),
+        ev.task ? link('/tasks/' + ev.task, { 'data-key': 'ev' + ev.seq }, `#${ev.task} of ${ev.tenant}`) : el('span', { class: 'dim' }, ev.kind.split('.')[0]), el('span', null, ev.text)));
     }
-    fill(list, out.length ? out : el('li', { class: 'dim' }, store.events.length ? 'No event matches the filters.' : 'No events since this page was opened.'));
-    says.textContent = `${count(store.told, 'event')} since this page was opened`;
+    fill(list, out.length ? out : el('li', { class: 'dim' }, known.length ? 'No event matches the filters.' : 'No recent events.'));
+    says.textContent = `${count(out.length, 'event')}, newest first`;
   }
 
   return {
     // Four times a second is as fast as anyone reads, whatever comes.
-    update(topics) { if (topics.has('events') && !still) timer ??= setTimeout(render, Math.max(0, 250 - (performance.now() - drawn))); },
+    update(topics) {
+      if (!past && store.loaded) loadPast();
+      if (topics.has('events') && !still) timer ??= setTimeout(render, Math.max(0, 250 - (performance.now() - drawn)));
+    },
     filter(f) { filters = f; render(); },
     close() { clearTimeout(timer); },
   };

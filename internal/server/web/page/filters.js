@@ -3,7 +3,7 @@
 import { el, fill } from './dom.js';
 import { setFilters } from './place.js';
 
-const hints = { '/': 'GPU, host, model, tenant or task', '/queue': 'Name, ID, request or reason', '/tasks': 'Name, ID or request', '/models': 'Model', '/pools': 'Pool', '/tenants': 'Tenant', '/events': 'Text, task or kind' };
+const hints = { '/': 'GPU, host, model, tenant or task', '/tasks': 'Name, command, user or ID', '/models': 'Model', '/pools': 'Pool', '/tenants': 'Tenant', '/events': 'Text, task or kind' };
 
 export function filterBar(bar, store, at) {
   const { view, filters } = at;
@@ -14,7 +14,8 @@ export function filterBar(bar, store, at) {
   if (bar.contains(document.activeElement) && bar.dataset.view === view.path && document.activeElement.type === 'search') { refill(bar, store, view, filters); return; }
   bar.dataset.is = signature;
   bar.dataset.view = view.path;
-  fill(bar, view.filters.map((f) => (f === 'q' ? search(view, filters) : choice(f, options(f, store, view), filters))), clear(view, filters));
+  const useful = (f) => f === 'q' || filters[f] || options(f, store, view).length > 1;
+  fill(bar, view.filters.filter(useful).map((f) => (f === 'q' ? search(view, filters) : choice(f, options(f, store, view), filters))), clear(view, filters));
 }
 
 function refill(bar, store, view, filters) {
@@ -25,7 +26,7 @@ function refill(bar, store, view, filters) {
 function search(view, filters) {
   let waiting;
   return el('label', { class: 'search' }, el('span', { class: 'unseen' }, 'Search: ' + hints[view.path]),
-    el('input', { type: 'search', id: 'search', 'data-key': 'search', placeholder: hints[view.path] + '   /', value: filters.q || '', spellcheck: 'false', autocomplete: 'off',
+    el('input', { type: 'search', id: 'search', 'data-key': 'search', placeholder: hints[view.path], value: filters.q || '', spellcheck: 'false', autocomplete: 'off',
       oninput: (e) => { clearTimeout(waiting); waiting = setTimeout(() => setFilters({ q: e.target.value.trim() }), 120); } }));
 }
 

@@ -147,20 +147,19 @@ export function stateOf(fleet, gpu) {
   if (!fleet.usable(gpu)) return 'unusable';
   if (gpu.slices.length === 0) return gpu.kept ? 'kept' : 'free';
   if (gpu.reclaimable) return 'reclaimable';
+  if (gpu.kept?.for === 'models' && gpu.state !== 'lent') return 'held'; // The floor waits for requests by design.
   return gpu.slices.every((s) => s.use >= 0 && s.use < 5) ? 'idle' : 'held';
 }
 
-// totals counts over GPUs, for the strip at the top and for savings. What static would
-// hold: a whole GPU for every slice, as silos without slices give it out.
+// totals counts over GPUs, of one pool if that is given.
 export function totals(fleet, pool) {
-  const t = { gpus: 0, free: 0, kept: 0, hidden: false, held: 0, idle: 0, reclaimable: 0, unusable: 0, heldGPUs: 0, staticGPUs: 0, busyGPUs: 0, known: 0 };
+  const t = { gpus: 0, free: 0, kept: 0, hidden: false, held: 0, idle: 0, reclaimable: 0, unusable: 0, heldGPUs: 0, busyGPUs: 0, known: 0 };
   for (const g of fleet.gpus) {
     if (pool && fleet.hosts[g.host].pool !== pool) continue;
     t.gpus++;
     t.hidden ||= g.slices.some(hidden);
     t[stateOf(fleet, g)]++;
     t.heldGPUs += held(g) / 1000;
-    t.staticGPUs += g.slices.length;
     const b = busy(g);
     if (b >= 0) { t.known += held(g) / 1000; t.busyGPUs += b / 100; }
   }

@@ -2,6 +2,7 @@
 import { keptText } from './kept.js';
 import { el, fill, link } from './dom.js';
 import { call } from './net.js';
+import { timeSince, timeUntil } from './taskwords.js';
 import { clock, mib, percent } from './words.js';
 
 export function gpuPanel(store, onClose) {
@@ -57,6 +58,7 @@ function render(box, g, onClose) {
 function holder(h) {
   const u = h.slice.use;
   const use = !u || u.compute < 0 ? 'utilisation unknown' : `${percent(u.compute)} busy` + (u.memory_mib >= 0 ? `, ${mib(u.memory_mib)} of ${mib(h.slice.memory_mib)}` : '');
-  if (!h.task) return el('li', null, el('strong', null, h.tenant || 'another tenant'), el('div', { class: 'dim' }, u ? `${h.slice.text} · ${use}` : h.slice.text));
-  return el('li', null, link('/tasks/' + h.task, null, `#${h.task} ${h.name || ''}`), ` of ${h.tenant}`, el('div', { class: 'dim' }, `${h.slice.text} · ${h.phase} · ${use}`));
+  const times = h.started && el('div', { class: 'dim' }, `running for ${timeSince(h.started)}`, h.runs_until && `, ${timeUntil(h.runs_until)} left`);
+  if (!h.task) return el('li', null, el('strong', null, h.tenant || 'another tenant'), el('div', { class: 'dim' }, u ? `${h.slice.text} · ${use}` : h.slice.text), times);
+  return el('li', null, link('/tasks/' + h.task, null, `#${h.task} ${h.name || ''}`), ` of ${h.tenant}`, el('div', { class: 'dim' }, `${h.slice.text} · ${use}`), times);
 }

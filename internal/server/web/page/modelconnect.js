@@ -1,5 +1,6 @@
 // The endpoint's URL, and a first request to copy.
-import { el } from './dom.js';
+import { el, fill } from './dom.js';
+import { card, codeBlock, options } from './widgets.js';
 
 const snippets = {
   curl(url, model) {
@@ -16,26 +17,15 @@ reply = client.chat.completions.create(model=${JSON.stringify(model)}, messages=
 print(reply.choices[0].message.content)`,
 };
 
-export function modelConnect(names) {
-  const url = `${location.origin}/v1`;
-  const address = el('code', null, url);
-  const code = el('pre', { tabindex: 0 });
-  const choice = (label, values) => el('select', { 'aria-label': label, onchange: write }, values.map((value) => el('option', { value }, value)));
-  const language = choice('Language of the example', Object.keys(snippets));
-  const model = choice('Model of the example', names);
-  function write() { code.textContent = snippets[language.value](url, model.value); }
-  write();
-  return el('div', { class: 'connect' }, el('div', { class: 'row' }, el('span', { class: 'dim' }, 'OpenAI base URL'), address, copyButton('Copy URL', address)),
-    el('details', null, el('summary', { 'data-key': 'example' }, 'Example request'), el('div', { class: 'row' }, language, model, copyButton('Copy example', code)), code,
-      el('p', { class: 'dim' }, 'Set GPUPOOL_KEY to a key from ', el('code', null, 'gpupool tokens create --role inference'), '.')));
-}
+export function exampleRequest(language, model) { return snippets[language](`${location.origin}/v1`, model); }
 
-function copyButton(label, source) {
-  const button = el('button', { 'data-key': label, onclick: copy }, label);
-  function copy() { // navigator.clipboard does not exist on a page that is served over plain HTTP.
-    getSelection().selectAllChildren(source);
-    button.textContent = document.execCommand('copy') ? 'Copied' : 'Press Ctrl+C';
-    setTimeout(() => { button.textContent = label; }, 2000);
-  }
-  return button;
+export function modelConnect(names) {
+  const example = el('div');
+  const choice = (label, values) => el('select', { 'aria-label': label, onchange: write }, options(values));
+  const language = choice('Language of the example', Object.keys(snippets));
+  const model = choice('Model of the example', names.length ? names : ['MODEL']);
+  function write() { fill(example, codeBlock(exampleRequest(language.value, model.value), language.value)); }
+  write();
+  return card('OpenAI base URL', codeBlock(`${location.origin}/v1`), el('h3', null, 'Example, with your key in GPUPOOL_KEY'),
+    el('div', { class: 'row' }, language, model), example);
 }

@@ -2,33 +2,28 @@
 import { bar, el, link, table } from './dom.js';
 import { mib } from './words.js';
 
-// modelMemory renders the gpus of GET /v1/models. If match is set, only the models that it accepts are listed.
-export function modelMemory(ledgers, fleet, match) {
+// modelMemory renders the gpus of GET /v1/models. If match is set, only the models that it accepts are listed. Only
+// those who see all tenants can open a worker's task.
+export function modelMemory(ledgers, gpusByID, match, linkTasks) {
   const listed = (engine) => !match || match(engine.model);
   const shown = ledgers.filter((ledger) => !match || ledger.engines.some(listed));
   if (shown.length === 0) return null;
-  const numbers = gpuNumbersByTask(fleet);
+  const numbers = (ledger) => ledger.devices.flatMap((id) => gpusByID.get(id)?.gpu ?? []);
   return el('div', { class: 'ledgers' },
     el('h2', null, 'GPU memory'),
-    el('div', { class: 'cards' }, shown.map((ledger) => ledgerCard(ledger, numbers.get(ledger.task), listed))));
+    el('div', { class: 'cards' }, shown.map((ledger) => ledgerCard(ledger, numbers(ledger), listed, linkTasks))));
 }
 
-function gpuNumbersByTask(fleet) {
-  const numbers = new Map();
-  for (const [owner, gpus] of fleet?.owners ?? []) numbers.set(parseInt(owner, 10), [...new Set(gpus)]);
-  return numbers;
-}
-
-function ledgerCard(ledger, numbers, listed) {
-  const title = `${numbers ? 'GPU ' + numbers.join(', ') : 'Worker ' + ledger.task} on ${ledger.host}`;
+function ledgerCard(ledger, numbers, listed, linkTasks) {
+  const title = `${numbers.length ? 'GPU ' + numbers.join(', ') : 'Worker ' + ledger.task} on ${ledger.host}`;
   const engines = [...ledger.engines].sort((a, b) => b.gpu_mib - a.gpu_mib);
   return el('article', { class: 'card' },
     el('h3', null, title),
     (ledger.device_booked_mib ?? [0]).map((_, device) => memoryBar(ledger, engines.filter((engine) => runsOn(engine, device)))),
     el('p', { class: 'dim' },
       `${booked(ledger.booked_mib, ledger.capacity_mib)} booked${ledger.devices.length > 1 ? ' on the fullest GPU' : ''}; `,
-      `host memory ${booked(ledger.host_booked_mib, ledger.host_capacity_mib)}; `,
-      link(`/tasks/${ledger.task}`, { 'data-key': `ledger-${ledger.task}` }, `task ${ledger.task}`)),
+      `host memory ${booked(ledger.host_booked_mib, ledger.host_capacity_mib)}`,
+      linkTasks && ['; ', link(`/tasks/${ledger.task}`, { 'data-key': `ledger-${ledger.task}` }, `task ${ledger.task}`)]),
     table(`Engines of ${title}`, columns, engines.filter(listed), 'No engines.'));
 }
 
@@ -40,7 +35,7 @@ function memoryBar(ledger, engines) {
   })));
 }
 
-function runsOn({ device: first = 0, devices = Infinity }, device) { return device >= first && device < first + devices; }
+export function runsOn({ device: first = 0, devices = Infinity }, device) { return device >= first && device < first + devices; }
 
 const columns = [
   { name: 'Model', cell: (engine) => modelName(engine.model) },

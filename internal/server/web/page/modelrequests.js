@@ -35,6 +35,7 @@ export function requestTable(requests) {
 }
 
 function status(r) {
+  if (r.status === 'left') return r.verdict === 'bad' ? el('span', { class: 'poor' }, 'stopped, late') : 'stopped';
   if (r.status !== 'ok') return el('span', { class: 'fault' }, r.status);
   return r.verdict === 'bad' ? el('span', { class: 'poor' }, 'too slow') : r.verdict ?? 'ok';
 }

@@ -1,104 +1,125 @@
-// The language models behind the endpoint, and a box to try one.
+// The Models tab: which model is awake where, the GPUs that they need and hold, and their latest requests.
 import { el, fill, link, table } from './dom.js';
-import { all as allOf, call } from './net.js';
-import { count, num, percent } from './words.js';
 import { matcher } from './filters.js';
-import { mayRun, maySubmit } from './roles.js';
-import { sure } from './actions.js';
-import { modelChat } from './modelchat.js';
-import { modelConnect } from './modelconnect.js';
+import { modelButtons, modelState } from './modelactions.js';
+import { modelMemory } from './modelmemory.js';
 import { goodShare, requestTable, ttft } from './modelrequests.js';
 import { modelTimeline } from './modeltimeline.js';
-import { modelMemory } from './modelmemory.js';
-import { modelUsage } from './modelusage.js';
-
-const every = 2000; // ms between two looks
-
-export function models(root, store, at) {
-  const list = el('section', { 'aria-label': 'Models' }), chat = maySubmit(store.self) ? modelChat() : null;
-  let timer = null, closed = false, all = [], ledgers = [], usage = [], filters = at.filters;
-  let activity = {}, gpus = new Map(), names = '', chosen = '', onlyBad = false, expanded = false;
-  const connect = el('div'), tiles = el('div', { class: 'tiles' }), timeline = modelTimeline(load, choose), refused = el('p', { role: 'alert', class: 'fault' });
-  const top = el('div', { hidden: true }, tiles, chat?.element, timeline.element, connect, refused);
-  fill(root, el('div', { class: 'models' }, top, list));
-
-  async function load() {
-    clearTimeout(timer);
-    try {
-      ({ data: all, gpus: ledgers = [] } = await call('/v1/models', { headers: { 'Gpupool-View': 'manage' } }));
-      ({ items: usage } = await call('/v1/model-usage'));
-      activity = await call(`/v1/model-activity?minutes=${timeline.minutes()}`);
-      const unknown = (activity.spans ?? []).flatMap((s) => s.devices ?? []).filter((id) => !gpus.has(id));
-      if (unknown.length) gpus = new Map([...gpus, ...unknown.map((id) => [id]), ...(await allOf('/v1/gpus')).map((g) => [g.id, g])]);
-      if (closed) return;
-      render();
-    } catch (e) { if (!closed) fill(list, el('p', { role: 'alert', class: 'fault' }, e.message)); }
-    clearTimeout(timer);
-    if (!closed) timer = setTimeout(load, every * Math.ceil(timeline.minutes() / 10));
-  }
-
-  function render() {
-    const match = chosen ? (name) => name === chosen : matcher(filters.q), shown = all.filter((m) => !match || match(m.id));
-    top.hidden = !all.length;
-    if (!all.length) {
-      return fill(list, el('p', { class: 'card' }, 'No models yet. Add one with ', el('code', null, 'gpupool models add Qwen/Qwen3-8B'), '.'));
-    }
-    const states = ['awake', 'asleep', 'cold'].map((s) => [s, all.filter((m) => m.state === s).length]).filter(([, n]) => n);
-    const requests = (activity.requests ?? []).sort((a, b) => Date.parse(b.at) - Date.parse(a.at)), ids = all.map((m) => m.id);
-    const lately = requests.filter((r) => r.verdict && Date.parse(activity.now) - Date.parse(r.at) - 1000 * r.total_s < timeline.minutes() * 60000), period = `last ${timeline.minutes()} min`;
-    if (names !== ids.join()) {
-      fill(connect, modelConnect(ids));
-      chat?.setModels(ids);
-    }
-    names = ids.join();
-    fill(tiles, [
-      [`${count(all.length, 'model')}: ${states.map(([s, n]) => `${n} ${s}`).join(', ')}`, `on ${count(new Set(ledgers.flatMap((l) => l.devices)).size, 'GPU')}`],
-      [`Good requests, ${period}`, goodShare(lately.filter((r) => r.verdict === 'good').length, lately.length)], [`TTFT p50 / p95, ${period}`, ttft(lately)],
-      ['Running / queued', ['running', 'waiting'].map((key) => num(all.reduce((n, m) => n + m[key], 0))).join(' / ')],
-    ].map(([name, value]) => el('div', { class: 'card' }, el('div', { class: 'dim' }, name), el('div', { class: 'big' }, value))));
-    timeline.show(activity, gpus, match);
-    const toggle = (key, text, change) => el('button', { class: 'link', 'data-key': key, onclick: () => { change(); render(); } }, text);
-    fill(list,
-      el('div', { class: 'row heading' }, el('h2', null, 'Models'), chosen && toggle('unchoose', 'Show all models', () => { chosen = ''; }),
-        shown.length > fewRows && toggle('expand', expanded ? 'Show fewer' : `Show all ${shown.length}`, () => { expanded = !expanded; })),
-      table('Models', columns(requests, choose, chat, mayRun(store.self) && act), expanded ? shown : shown.slice(0, fewRows), 'No model matches the search.'),
-      el('div', { class: 'row heading' }, el('h2', null, 'Recent requests'), toggle('bad', onlyBad ? 'Show good ones too' : 'Show only slow and failed', () => { onlyBad = !onlyBad; })),
-      requestTable(requests.filter((r) => (!match || match(r.model)) && (!onlyBad || r.verdict === 'bad' || r.status !== 'ok')).slice(0, match || onlyBad ? 50 : fewRows)),
-      modelMemory(ledgers, store.fleet, match), modelUsage(usage, match));
-  }
-
-  function choose(name) {
-    chosen = chosen === name ? '' : name;
-    render();
-  }
-
-  async function act(m, action) {
-    if (action === 'unload' && !await sure(`Unload ${m.id}?`, 'Its running requests finish. The next request waits for a cold start.', 'Unload')) return;
-    refused.textContent = '';
-    try { await call(`/v1/models/${encodeURIComponent(m.id)}/${action}`, { method: 'POST' }); } catch (e) { refused.textContent = e.message; }
-    load();
-  }
-
-  load();
-  return { update() {}, filter(f) { filters = f; render(); }, close() { closed = true; clearTimeout(timer); chat?.stop(); } };
-}
+import { all, call } from './net.js';
+import { go, modelAddress } from './place.js';
+import { dayMs, plot } from './plot.js';
+import { poll } from './poll.js';
+import { redraw } from './redraw.js';
+import { mayRun } from './roles.js';
+import { emptyState, tiles } from './widgets.js';
+import { count, num, percent } from './words.js';
 
 const fewRows = 12;
+const sum = (items, key) => items.reduce((n, item) => n + (item[key] ?? 0), 0);
 
-const used = (models, key) => models.flatMap((m) => m.usage ?? []).reduce((n, u) => n + (u[key] ?? 0), 0);
+export function models(root, store, at) {
+  const page = { store, filters: at.filters, gpus: new Map(), expanded: false, onlyBad: false, draw };
+  const [above, needs, below] = ['column', 'needs', 'column'].map((name) => el('div', { class: name }));
+  const timeline = modelTimeline(() => poller.now(), (name) => name && go(modelAddress(name)));
+  const charts = el('div', { class: 'column', hidden: true }, timeline.element, needs);
+  const poller = poll(2000, () => load(timeline.minutes(), page.gpus), (answer) => {
+    Object.assign(page, answer);
+    draw();
+  });
+  page.refusal = el('p', { role: 'alert', class: 'fault banner' });
+  page.reload = poller.now;
+  fill(at.tools, link('/keys', { class: 'button' }, 'API keys and URL'));
+  fill(root, poller.fault, el('div', { class: 'models column' }, above, charts, page.refusal, below));
 
-const columns = (requests, choose, chat, act) => [
-  { name: 'Model', cell: (m) => el('button', { class: 'link', 'data-key': `model-${m.id}`, title: 'Show only this model', onclick: () => choose(m.id) }, m.id) },
-  { name: 'State', class: 'state', cell: (m) => [el('span', { class: `badge ${m.state}` }, m.loading ? 'loading' : m.unloading ? 'unloading' : m.state), m.reason && el('small', null, ' ', m.reason)] },
-  { name: 'On', cell: (m) => { const on = m.copies.filter((c) => c.state !== 'cold' || c.changes); return on.length ? on.flatMap((c, i) => [i ? ', ' : '', link(`/tasks/${c.task}`, null, `task ${c.task}`)]) : '–'; } },
-  { name: 'TTFT p50 / p95', class: 'n', cell: (m) => ttft(requests.filter((r) => r.model === m.id)) },
-  { name: 'Good, in all', class: 'n', cell: (m) => goodShare(used([m], 'good'), used([m], 'judged')) },
-  { name: 'KV use', class: 'n', cell: (m) => percent(m.cache?.kv_use) },
-  { name: 'Running / queued', class: 'n', cell: (m) => `${num(m.running)} / ${num(m.waiting)}` },
-  { name: 'Requests', class: 'n', cell: (m) => num(used([m], 'requests')) },
-  { name: 'Tokens', class: 'n', cell: (m) => num(used([m], 'prompt_tokens') + used([m], 'completion_tokens')) },
-  chat && { name: 'Actions', class: 'n acts', cell: (m) => [
-    el('button', { 'data-key': `chat-${m.id}`, onclick: () => chat.openFor(m.id) }, 'Chat'), ' ',
-    act && el('button', { 'data-key': `load-${m.id}`, disabled: m.state === 'awake' || m.loading, onclick: () => act(m, 'load') }, 'Load'), ' ',
-    act && el('button', { 'data-key': `unload-${m.id}`, disabled: Boolean(m.base) || m.state === 'cold' && !m.copies.length || m.unloading, onclick: () => act(m, 'unload') }, 'Unload')] },
-].filter(Boolean);
+  function draw() {
+    const { list, activity } = page;
+    if (!list) return;
+    charts.hidden = below.hidden = list.data.length === 0;
+    if (charts.hidden) return redraw(above, noModels(store.self));
+    const match = matcher(page.filters.q);
+    redraw(above, summary(page, timeline.minutes()), list.warnings?.map((warning) => el('p', { class: 'note' }, warning)));
+    timeline.show(activity, page.gpus, match);
+    redraw(needs, needsCard(activity));
+    redraw(below, modelsCard(page, match), requestsCard(page, match), modelMemory(list.gpus ?? [], page.gpus, match, !store.self.tenant));
+  }
+
+  return {
+    filter(filters) {
+      page.filters = filters;
+      draw();
+    },
+    close: poller.close,
+  };
+}
+
+// load also adds the GPUs that models use to gpus, by their IDs.
+async function load(minutes, gpus) {
+  const [list, activity] = await Promise.all([call('/v1/models', { headers: { 'Gpupool-View': 'manage' } }), call(`/v1/model-activity?minutes=${minutes}`)]);
+  const unknown = [...activity.spans ?? [], ...list.gpus ?? []].flatMap((user) => user.devices ?? []).filter((id) => !gpus.has(id));
+  if (unknown.length) {
+    for (const gpu of await all('/v1/gpus')) gpus.set(gpu.id, gpu);
+    for (const id of unknown) gpus.set(id, gpus.get(id)); // A GPU that has been removed is not asked for again.
+  }
+  return { list, activity, requests: (activity.requests ?? []).sort((a, b) => Date.parse(b.at) - Date.parse(a.at)) };
+}
+
+export function noModels(self) {
+  return emptyState('No models yet', mayRun(self) ? 'Add one with ' : 'An admin can add one with ', el('code', null, 'gpupool models add Qwen/Qwen3-8B'), '.');
+}
+
+function summary({ list, activity, requests }, minutes) {
+  const states = ['awake', 'asleep', 'cold'].map((state) => [list.data.filter((m) => m.state === state).length, state]).filter(([n]) => n);
+  const lately = requests.filter((r) => r.verdict && Date.parse(activity.now) - Date.parse(r.at) - 1000 * r.total_s < 60000 * minutes);
+  const gpus = new Set((list.gpus ?? []).flatMap((worker) => worker.devices)).size;
+  return tiles([
+    ['Models', `${num(list.data.length)} on ${count(gpus, 'GPU')}`, states.map((pair) => pair.join(' ')).join(', ')],
+    ['Good requests', goodShare(lately.filter((r) => r.verdict === 'good').length, lately.length), `of ${num(lately.length)} in the last ${minutes} min`],
+    ['TTFT p50 / p95', ttft(lately), `in the last ${minutes} min`],
+    ['Requests running', num(sum(list.data, 'running')), `${num(sum(list.data, 'waiting'))} queued`],
+  ]);
+}
+
+function needsCard(activity) {
+  const now = Date.parse(activity.now);
+  const periods = (activity.gpus ?? []).map((change, i, changes) =>
+    ({ ...change, from: Math.max(Date.parse(change.at), now - dayMs), to: changes[i + 1] ? Date.parse(changes[i + 1].at) : now }));
+  const series = [{ key: 'held_gpus', name: 'held', style: 'held', area: true }, { key: 'needed_gpus', name: 'needed', style: 'needed' }];
+  const last = periods.at(-1);
+  return last && el('section', { class: 'card' },
+    el('div', { class: 'row cardhead' }, el('h2', null, 'GPUs needed and held'),
+      el('span', { class: 'dim' }, `The SLOs need about ${count(last.needed_gpus, 'GPU')} now, and the models hold ${num(last.held_gpus)}.`)),
+    plot({ title: 'GPUs of the models', periods, series }));
+}
+
+function toggle(page, setting, texts) {
+  return el('button', { class: 'link', 'data-key': setting, onclick: () => {
+    page[setting] = !page[setting];
+    page.draw();
+  } }, texts[Number(page[setting])]);
+}
+
+function modelsCard(page, match) {
+  const shown = page.list.data.filter((m) => !match || match(m.id));
+  const used = (m, key) => sum(m.usage ?? [], key);
+  const columns = [
+    { name: 'Model', cell: (m) => link(modelAddress(m.id), { 'data-key': `model-${m.id}` }, m.id) },
+    { name: 'State', class: 'state', cell: (m) => [modelState(m), m.reason && el('small', { class: 'twolines', title: m.reason }, m.reason)] },
+    { name: 'TTFT p50 / p95', class: 'n', cell: (m) => ttft(page.requests.filter((r) => r.model === m.id)) },
+    { name: 'Good, in all', class: 'n', cell: (m) => goodShare(used(m, 'good'), used(m, 'judged')) },
+    { name: 'KV use', class: 'n', cell: (m) => percent(m.cache?.kv_use) },
+    { name: 'Running / queued', class: 'n', cell: (m) => `${num(m.running)} / ${num(m.waiting)}` },
+    { name: 'Requests', class: 'n', cell: (m) => num(used(m, 'requests')) },
+    { name: 'Actions', class: 'n acts', cell: (m) => modelButtons(m, page) },
+  ];
+  return el('section', { class: 'card flush' },
+    el('div', { class: 'row cardhead' }, el('h2', null, 'Catalogue'), shown.length > fewRows && toggle(page, 'expanded', [`Show all ${shown.length}`, 'Show fewer'])),
+    table('Models', columns, page.expanded ? shown : shown.slice(0, fewRows), 'No model matches the search.'));
+}
+
+function requestsCard(page, match) {
+  const bad = (r) => r.verdict === 'bad' || r.status !== 'ok' && r.status !== 'left';
+  const shown = page.requests.filter((r) => (!match || match(r.model)) && (!page.onlyBad || bad(r)));
+  return el('section', { class: 'card flush requests' },
+    el('div', { class: 'row cardhead' }, el('h2', null, 'Recent requests'), toggle(page, 'onlyBad', ['Show only slow and failed', 'Show good ones too'])),
+    requestTable(shown.slice(0, match || page.onlyBad ? 50 : fewRows)));
+}

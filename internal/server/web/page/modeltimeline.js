@@ -1,9 +1,9 @@
 // Which model was awake on each GPU, from GET /v1/model-activity.
 import { el, fill } from './dom.js';
+import { colourOf } from './widgets.js';
 import { clock, count, span } from './words.js';
 
 const periods = [1, 2, 5, 15, 60]; // minutes
-const colours = 10; // see .swap in style.css
 const states = { awake: 'awake', waking: 'waking', starting: 'cold start' };
 
 // modelTimeline calls onPeriod when the user chooses another period, and onModel with the model of a clicked bar.
@@ -65,7 +65,7 @@ function swapBar(s, { from, to, match, onModel, width }) {
   const share = (s.to - from) / (to - from) - left;
   const faded = match && !match(s.model);
   const bar = el('span', {
-    class: `swap ${s.state} ${s.model ? 'c' + colourOf(s.model) : ''} ${faded ? 'faded' : ''}`,
+    class: `swap ${s.state} ${s.model ? colourOf(s.model) : ''} ${faded ? 'faded' : ''}`,
     title: `${nameOf(s)}: ${states[s.state]} from ${clock(s.from, true)} for ${span((s.to - s.from) / 1000)}`
       + (s.why ? `\nBegan: ${s.why}` : '') + (s.why_ended ? `\nEnded: ${s.why_ended}` : ''),
     onclick: () => onModel(s.model),
@@ -81,5 +81,3 @@ function axis({ from, to, width }) {
 }
 
 function nameOf(s) { return s.model || "(another tenant's)"; }
-
-function colourOf(name) { return [...name].reduce((hash, c) => (hash * 137 + c.codePointAt(0)) % 9973, 7) % colours; }

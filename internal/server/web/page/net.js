@@ -133,12 +133,12 @@ async function read(response, onEvent, onId, abort) {
   }
 }
 
-// history reads the events of one task that are still kept, and no further.
-export async function history(task) {
+// history reads the events of one task, or of all if it is 0, that are still kept, and no further.
+export async function history(task, after = 0) {
   const abort = new AbortController();
   const out = [];
   try {
-    const r = await open(`/v1/events?task=${task}&after=0`, { signal: abort.signal });
+    const r = await open(`/v1/events?task=${task}&after=${after}`, { signal: abort.signal });
     await read(r, (ev) => out.push(ev), () => abort.abort(), abort);
   } catch (e) {
     if (e.name !== 'AbortError') throw e;

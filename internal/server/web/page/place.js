@@ -1,49 +1,65 @@
-// Where the page is: the path is the view, the query its filters, so that a link or a
-// reload leads back to the same sight.
+// The address says what is shown: the path is the view and the query its filters, so that links and reloads work.
 
+const taskStates = ['active', 'queued', 'starting', 'running', 'yielding', 'parked', 'succeeded', 'failed', 'cancelled', 'expired'];
+const gpuStates = ['free', 'kept', 'held', 'idle', 'reclaimable', 'unusable'];
+
+// A view is a tab, is in the menu, or belongs to the tab that is its parent. Its key follows g as a shortcut.
 export const views = [
-  { path: '/', name: 'GPUs', key: 'm', filters: ['q', 'tenant', 'pool', 'state'], states: ['free', 'kept', 'held', 'idle', 'reclaimable', 'unusable'] },
-  { path: '/queue', name: 'Queue', key: 'q', filters: ['q', 'tenant', 'pool'] },
-  { path: '/tasks', name: 'Tasks', key: 'a', filters: ['q', 'tenant', 'pool', 'state'], states: ['active', 'queued', 'starting', 'running', 'yielding', 'parked', 'succeeded', 'failed', 'cancelled', 'expired'] },
-  { path: '/calendar', name: 'Calendar', key: 'c', filters: [] },
-  { path: '/models', name: 'Models', key: 'l', filters: ['q'] },
-  { path: '/pools', name: 'Pools', key: 'p', filters: ['q'] },
-  { path: '/tenants', name: 'Tenants', key: 't', filters: ['q'] },
-  { path: '/savings', name: 'Savings', key: 's', filters: [] },
-  { path: '/events', name: 'Events', key: 'e', filters: ['q', 'tenant'] },
-  { path: '/submit', name: 'Submit', key: 'n', filters: [] },
+  { path: '/', name: 'GPUs', key: 'm', tab: true, filters: ['q', 'tenant', 'pool', 'state'], states: gpuStates },
+  { path: '/tasks', name: 'Tasks', key: 'a', tab: true, filters: ['q', 'tenant', 'pool', 'state'], states: taskStates },
+  { path: '/models', name: 'Models', key: 'l', tab: true, filters: ['q'] },
+  { path: '/chat', name: 'Chat', key: 'h', tab: true, filters: [] },
+  { path: '/usage', name: 'Usage', key: 's', tab: true, filters: [] },
+  { path: '/submit', name: 'Run a task', key: 'n', parent: '/tasks', filters: [] },
+  { path: '/keys', name: 'API keys', key: 'k', parent: '/models', filters: [] },
+  { path: '/bookings', name: 'Bookings', key: 'c', menu: true, filters: [] },
+  { path: '/pools', name: 'Pools', key: 'p', menu: true, filters: ['q'] },
+  { path: '/tenants', name: 'Tenants', key: 't', menu: true, filters: ['q'] },
+  { path: '/events', name: 'Events', key: 'e', menu: true, filters: ['q', 'tenant'] },
 ];
 
-// here is the view, the number of the task where it is one's, and the filters.
-export function here() {
-  const path = location.pathname;
-  const task = path.match(/^\/tasks\/(\d+)$/);
-  const view = task ? { path, name: 'Task ' + task[1], filters: [], parent: '/tasks' } : views.find((v) => v.path === path) || views[0];
-  return { view, task: task ? Number(task[1]) : 0, filters: Object.fromEntries(new URLSearchParams(location.search)) };
+const oldPaths = { '/queue': '/tasks?state=queued', '/calendar': '/bookings', '/savings': '/usage' };
+
+// redirectOldLink replaces an address of an earlier release, and keeps its filters.
+export function redirectOldLink() {
+  if (!oldPaths[location.pathname]) return;
+  const target = new URL(oldPaths[location.pathname], location.href);
+  for (const [name, value] of new URLSearchParams(location.search)) target.searchParams.set(name, value);
+  history.replaceState(null, '', target);
 }
 
-// go leads to an address of this page.
+// here returns the view, its filters, and the task or model whose page it is.
+export function here() {
+  const path = location.pathname;
+  const filters = Object.fromEntries(new URLSearchParams(location.search));
+  const task = Number(path.match(/^\/tasks\/(\d+)$/)?.[1] ?? 0);
+  if (task) return { view: { path: 'task', name: `Task ${task}`, parent: '/tasks', filters: [] }, task, filters };
+  if (path === '/models' && filters.model) return { view: { path: 'model', name: filters.model, parent: path, filters: [] }, filters };
+  return { view: views.find((view) => view.path === path) ?? views[0], filters };
+}
+
+// address adds the parameters that are not empty to a path.
+export function address(path, parameters) {
+  const query = new URLSearchParams(Object.entries(parameters).filter(([, value]) => value)).toString();
+  return query ? `${path}?${query}` : path;
+}
+
+// modelAddress uses the query, because the paths below /models/ belong to the inference API.
+export function modelAddress(model) { return address('/models', { model }); }
+
 export function go(href) {
   history.pushState(null, '', href);
   dispatchEvent(new CustomEvent('gpupool:moved'));
 }
 
-// setFilters changes the query in place; empty ones are left out.
+// setFilters changes the query without a new entry in the history.
 export function setFilters(changes) {
-  const q = new URLSearchParams(location.search);
-  for (const [k, v] of Object.entries(changes)) {
-    if (v) q.set(k, v);
-    else q.delete(k);
-  }
-  const text = q.toString();
-  history.replaceState(null, '', location.pathname + (text ? '?' + text : ''));
+  history.replaceState(null, '', address(location.pathname, { ...here().filters, ...changes }));
   dispatchEvent(new CustomEvent('gpupool:filtered'));
 }
 
-// linkTo keeps tenant and pool on the way to another view, and drops the rest.
+// linkTo keeps the tenant and the pool on the way to another view, and drops the other filters.
 export function linkTo(view, filters) {
-  const q = new URLSearchParams();
-  for (const k of ['tenant', 'pool']) if (filters[k] && view.filters.includes(k)) q.set(k, filters[k]);
-  const text = q.toString();
-  return view.path + (text ? '?' + text : '');
+  const kept = ['tenant', 'pool'].filter((name) => view.filters.includes(name));
+  return address(view.path, Object.fromEntries(kept.map((name) => [name, filters[name]])));
 }

@@ -1,6 +1,6 @@
 // Pools: how much they have, who waits, what they lend, and their mode.
 import { bar, el, fill, link, table } from './dom.js';
-import { sure } from './actions.js';
+import { sure } from './dialog.js';
 import { matcher } from './filters.js';
 import { totals } from './fleet.js';
 import { call } from './net.js';

@@ -1,4 +1,4 @@
-// Who is signed in. The token lives in sessionStorage: it is of this tab alone, goes when
+// Who is signed in. The token lives in sessionStorage: othertabs.js shares it, it goes when
 // the tab closes, and is never sent by the browser itself, so that no other site can make
 // this one act for its user. A cookie would need protection against that, and sessions in the
 // server. What speaks against it is a script that gets in and reads it: so the page allows none.

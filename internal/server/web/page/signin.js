@@ -2,6 +2,7 @@
 import { el, fill } from './dom.js';
 import { call } from './net.js';
 import { keep } from './session.js';
+import { codeBlock } from './widgets.js';
 
 export function signIn(app, done, why) {
   const fault = el('p', { role: 'alert', class: 'fault', id: 'fault' }, why || '');
@@ -21,10 +22,11 @@ export function signIn(app, done, why) {
     }
   } },
   el('h1', null, el('img', { src: '/page/icon.svg', alt: '', width: 28, height: 28 }), ' gpupool'),
-  el('label', { for: 'token' }, 'Token'), input, fault,
+  el('p', null, 'To sign in as yourself, run this in a terminal:'), codeBlock('gpupool open'),
+  el('label', { for: 'token' }, 'Or enter a token'), input, fault,
   el('button', { class: 'main' }, 'Sign in'),
-  el('p', { class: 'dim', id: 'where' }, 'The admin token is in ', el('code', null, 'admin.token'), ' in the data directory of the server. A tenant gets one from ',
-    el('code', null, 'gpupool tenants create NAME'), '. It is kept in this tab until you close it or sign out.'));
+  el('p', { class: 'dim', id: 'where' }, 'An admin creates tokens with ', el('code', null, 'gpupool tokens create'), '. The first is in ', el('code', null, 'admin.token'),
+    " in the server's data directory. You stay signed in until you close the last tab."));
   fill(app, el('main', { id: 'main' }, form));
   document.title = 'Sign in · gpupool';
   input.focus();

@@ -1,10 +1,9 @@
 // What the page knows, kept as it is now by the event stream. Changes are told to views
 // once per frame, however many events came: views redraw, they do not queue.
 import { all, call, Stream } from './net.js';
-import { Fleet, totals } from './fleet.js';
+import { Fleet } from './fleet.js';
 
 const keptEvents = 2000;
-const keptSamples = 2000;
 
 export class Store {
   constructor() {
@@ -13,7 +12,8 @@ export class Store {
     this.pools = [];
     this.tenants = [];
     this.events = [];      // newest last
-    this.samples = restore(); // [{at, held, would}] for savings
+    this.draft = null;     // of the submit form
+    this.conversation = null;
     this.link = 'connecting';
     this.told = 0;         // events since the page was opened
     this.listeners = new Set();
@@ -24,6 +24,7 @@ export class Store {
   // open signs in with the token of the session and begins to follow.
   async open() {
     this.self = await call('/v1/whoami');
+    if (this.self.role === 'inference') return; // It may read nothing else.
     this.stream = new Stream({
       onEvent: (ev) => this.take(ev),
       onPlace: () => { if (!this.asked) { this.asked = true; this.refresh(); } },
@@ -31,7 +32,6 @@ export class Store {
     });
     this.stream.start();
     this.every(1000, () => this.settle());
-    this.every(10000, () => this.sample());
     // A hidden tab gives its connection back: a browser has six for a server.
     this.onVisible = () => {
       clearTimeout(this.hiding);
@@ -52,7 +52,7 @@ export class Store {
   every(ms, f) { this.timers.push(setInterval(() => { if (!document.hidden) f(); }, ms)); }
 
   // on calls f with the set of topics that changed, at most once per frame. Topics:
-  // fleet, pools, tenants, tasks, events, link, samples.
+  // fleet, pools, tenants, tasks, events, link.
   on(f) {
     this.listeners.add(f);
     return () => this.listeners.delete(f);
@@ -88,7 +88,6 @@ export class Store {
   // refresh loads everything again: at the start, after a gap, after a long absence.
   async refresh() {
     await Promise.all([this.loadMap(), this.loadPools()]);
-    this.sample();
   }
 
   // loadMap asks for every GPU. It is also what brings real use, which is no fact, and
@@ -132,22 +131,4 @@ export class Store {
     // When a task starts depends on others too, and of theirs a tenant is told nothing.
     if (this.tasksStale || now - (this.tasksAt || 0) > 15000) { this.tasksStale = false; this.tasksAt = now; this.changed('tasks'); }
   }
-
-  // sample notes what is held now and what static would hold; parked tasks hold nothing
-  // here, and at least a GPU each there.
-  sample() {
-    if (!this.loaded || this.self.tenant) return;
-    const t = totals(this.fleet);
-    const parked = this.pools.reduce((n, p) => n + p.parked, 0);
-    this.samples.push({ at: Date.now(), held: round(t.heldGPUs), would: round(t.staticGPUs + parked), busy: round(t.busyGPUs) });
-    if (this.samples.length > keptSamples) this.samples = this.samples.filter((_, i) => i % 2 === 1 || i > keptSamples - 200);
-    try { sessionStorage.setItem('gpupool.samples', JSON.stringify(this.samples)); } catch { /* lost at the next reload */ }
-    this.changed('samples');
-  }
-}
-
-function round(n) { return Math.round(n * 100) / 100; }
-
-function restore() {
-  try { return JSON.parse(sessionStorage.getItem('gpupool.samples')) || []; } catch { return []; }
 }

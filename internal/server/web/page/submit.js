@@ -1,73 +1,108 @@
-// Handing in a task. A submission carries a key, so that pressing twice, or a network that
-// fails in between, makes one task.
+// The form that submits a task. A submission has an idempotency key, so that a second click or a retry makes one task.
 import { el, fill } from './dom.js';
 import { call, idempotencyKey } from './net.js';
 import { go } from './place.js';
 import { maySubmit } from './roles.js';
+import { emptyState, field, options } from './widgets.js';
 
-let draft = []; // what was entered, until it is handed in
+const input = (name, attributes) => el('input', { name, autocomplete: 'off', spellcheck: 'false', ...attributes });
+const select = (name, choices, required) => el('select', { name, required }, options(choices));
 
 export function submit(root, store) {
-  let key = idempotencyKey(), made = false;
-  const fault = el('p', { role: 'alert', class: 'fault', tabindex: '-1', id: 'submitfault' });
+  if (!maySubmit(store.self)) {
+    fill(root, emptyState('Your token is read-only', "To run a task, sign in with a tenant's token."));
+    return {};
+  }
+  // The form needs the lists of pools and tenants, which may arrive after the view.
+  return { update() {
+    if (root.firstChild || store.pools.length === 0) return;
+    fill(root, submitForm(store));
+    root.querySelector('textarea').focus();
+  } };
+}
 
-  function build() {
-    made = true;
-    if (!maySubmit(store.self)) return fill(root, el('p', { class: 'card' }, 'Your token is read-only: to submit, sign in with a tenant token.'));
-    const form = el('form', { class: 'card submit', onsubmit: (e) => { e.preventDefault(); send(form); }, oninput: () => { key = idempotencyKey(); draft = [...new FormData(form)]; } },
-      field('Name', el('input', { name: 'name', maxlength: 256, autocomplete: 'off' }), 'optional'),
-      store.self.tenant ? null : field('Tenant', choice('tenant', payers(store)), 'tenant to charge'),
-      field('Pool', choice('pool', store.pools.map((p) => p.name))),
-      field('GPUs', el('input', { name: 'gpus', value: '1', required: true, autocomplete: 'off', spellcheck: 'false' }), '2, 0.3, 1/7, 3g.40gb, 20GiB or 2:H100-80GB'),
-      field('Members', el('input', { name: 'members', type: 'number', min: 1, max: 16384, value: '1' }), 'gang size'),
-      field('Priority', choice('priority', ['normal', 'high', 'low'])),
-      field('Class', choice('class', ['training', 'inference', 'interactive'])),
-      field('When idle', choice('on_idle', ['', 'keep', 'park', 'stop'], "pool default")),
-      field('Cores', el('input', { name: 'cpus', type: 'number', min: 0, step: 'any' }), 'per member'),
-      field('Memory', el('input', { name: 'memory', placeholder: '16GiB', autocomplete: 'off' }), 'per member'),
-      field('Estimate', el('input', { name: 'estimate', placeholder: '2h', autocomplete: 'off' }), 'expected run time'),
-      field('Time limit', el('input', { name: 'max_runtime', placeholder: '4h', autocomplete: 'off' }), 'the task is stopped after this'),
-      field('Image', el('input', { name: 'image', autocomplete: 'off', spellcheck: 'false' }), 'container image; optional'),
-      el('label', { class: 'field all' }, el('span', null, 'Command'), el('textarea', { name: 'command', rows: 3, required: true, spellcheck: 'false', 'aria-describedby': 'cmdhint' }), el('small', { id: 'cmdhint', class: 'dim' }, 'run by sh -c')),
-      el('label', { class: 'check all' }, el('input', { type: 'checkbox', name: 'hold' }), ' hold it until it is released'),
-      fault, el('div', { class: 'row all' }, el('button', { class: 'main' }, 'Submit')));
-    for (const [name, value] of draft) {
-      if (name === 'hold') form.elements.hold.checked = true;
-      else if (form.elements[name]) form.elements[name].value = value;
-    }
-    fill(root, form);
+function submitForm(store) {
+  let key = idempotencyKey();
+  const fault = el('p', { role: 'alert', class: 'fault banner', tabindex: '-1' });
+  const form = el('form', { class: 'card submit', onsubmit: send, oninput: keepDraft, onkeydown: sendOnControlEnter },
+    mainFields(store), el('details', null, el('summary', null, 'More options'), moreFields()), fault,
+    el('div', { class: 'row' }, el('button', { class: 'main' }, 'Run'), el('small', null, 'or Ctrl+Enter')));
+  for (const [name, value] of Object.entries(store.draft ?? {})) {
+    const control = form.elements[name];
+    if (!control || control.value === value && name !== 'hold') continue;
+    control[name === 'hold' ? 'checked' : 'value'] = value;
+    control.closest('details')?.setAttribute('open', '');
   }
 
-  async function send(form) {
-    const f = new FormData(form), body = {};
-    for (const k of ['name', 'tenant', 'pool', 'gpus', 'priority', 'class', 'on_idle', 'memory', 'estimate', 'max_runtime', 'image']) if (f.get(k)) body[k] = f.get(k).trim();
-    if (Number(f.get('members')) > 1) body.members = Number(f.get('members'));
-    if (f.get('cpus')) body.cpus = Number(f.get('cpus'));
-    if (f.get('hold')) body.hold = true;
-    body.command = ['sh', '-c', f.get('command')];
+  function keepDraft() {
+    key = idempotencyKey();
+    store.draft = Object.fromEntries(new FormData(form));
+  }
+
+  function sendOnControlEnter(event) { if (event.key === 'Enter' && (event.ctrlKey || event.metaKey)) form.requestSubmit(); }
+
+  async function send(event) {
+    event.preventDefault();
     fault.textContent = '';
     try {
-      const t = await call('/v1/tasks', { method: 'POST', body, headers: { 'Idempotency-Key': key } });
-      draft = [];
-      go('/tasks/' + t.id);
-    } catch (e) {
-      fault.textContent = e.message + (e.retryAfter ? ` Try again in ${e.retryAfter} s.` : '');
+      const task = await call('/v1/tasks', { method: 'POST', body: specOf(form, store.self.home), headers: { 'Idempotency-Key': key } });
+      store.draft = { dir: form.elements.dir.value }; // The next task is likely to be of the same project.
+      go(task.array ? `/tasks?array=${task.array}` : `/tasks/${task.id}`);
+    } catch (error) {
+      fault.textContent = error.message + (error.retryAfter ? ` Try again in ${error.retryAfter} s.` : '');
       fault.focus();
     }
   }
-
-  // The lists of tenants and pools may come after the view: then once more, unless one types.
-  return { update(topics) { if (!made || topics.has('pools') && !root.contains(document.activeElement)) build(); }, filter() {} };
+  return form;
 }
 
-// payers begins with who pays unless one chooses: nobody where the server could not tell.
-function payers(store) {
-  const names = store.tenants.map((t) => t.name);
-  return [...new Set([store.self.pays || (names.length === 1 ? names[0] : ''), ...names])];
+function mainFields({ self, pools, tenants }) {
+  const names = tenants.map((tenant) => tenant.name).filter((name) => name !== 'models');
+  return [
+    field('Command', el('textarea', { name: 'command', rows: 3, required: true, spellcheck: 'false' }),
+      "It is run by sh, without your shell's environment. Give the path of a virtualenv's Python."),
+    field('Directory', input('dir', { value: self.home ? '~' : '', placeholder: 'a new, empty directory' }),
+      self.home ? `On the server, where ~ is ${self.home}.` : 'An absolute path on the server. This sign-in has no home directory there.'),
+    el('div', { class: 'fields' },
+      field('GPUs', input('gpus', { value: '1', required: true }), '2, 1/7, 20GiB or 2:H100-80GB'),
+      field('Time limit', input('max_runtime'), 'Such as 4h. It may then start sooner.'),
+      field('Name', input('name', { maxlength: 256 }), 'Optional'),
+      !self.tenant && field('Tenant', select('tenant', [...new Set([self.pays || (names.length === 1 ? names[0] : ''), ...names])], true)),
+      pools.length > 1 && field('Pool', select('pool', [['', 'the default pool'], ...pools.map((pool) => pool.name)]))),
+  ];
 }
 
-function field(name, input, hint) {
-  return el('label', { class: 'field' }, el('span', null, name), input, hint ? el('small', { class: 'dim' }, hint) : null);
+function moreFields() {
+  return el('div', { class: 'fields' },
+    field('Class', select('class', ['training', 'interactive', 'inference']), 'A notebook is interactive.'),
+    field('Priority', select('priority', ['normal', 'high', 'low'])),
+    field('When idle', select('on_idle', [['', "the pool's default"], 'keep', 'park', 'stop'])),
+    field('Sweep', input('array'), 'Array indices, such as 0-99%10'),
+    field('Members', input('members', { type: 'number', min: 1, max: 16384 }), 'Gang size'),
+    field('Estimate', input('estimate'), 'Expected run time, such as 2h'),
+    field('Cores', input('cpus', { type: 'number', min: 0, step: 'any' }), 'For each member'),
+    field('Host memory', input('memory'), 'For each member, such as 16GiB'),
+    field('Container image', input('image')),
+    el('label', { class: 'check' }, input('hold', { type: 'checkbox' }), 'Hold it until it is released'));
 }
 
-function choice(name, list, none) { return el('select', { name, required: !none }, list.map((x) => el('option', { value: x }, x || none))); }
+function specOf(form, home) {
+  const entered = [...new FormData(form)].map(([name, value]) => [name, value.trim()]).filter(([, value]) => value);
+  const { command, dir, members, cpus, hold, ...texts } = Object.fromEntries(entered);
+  if (!command) throw new Error('Enter a command.');
+  return {
+    ...texts,
+    command: ['sh', '-c', command.replaceAll('\r\n', '\n')],
+    dir: texts.image && dir === '~' ? undefined : absoluteDirectory(dir, home), // An image has a directory of its own.
+    members: members && Number(members),
+    cpus: cpus && Number(cpus),
+    hold: Boolean(hold),
+  };
+}
+
+// absoluteDirectory resolves a path as a shell in the home directory would.
+function absoluteDirectory(dir, home) {
+  if (!dir || dir.startsWith('/')) return dir;
+  if (!home || /^~[^/]/.test(dir)) throw new Error(`The directory ${dir} cannot be resolved here. Give an absolute path, or none.`);
+  return dir.startsWith('~') ? home + dir.slice(1) : `${home}/${dir}`;
+}

@@ -1,73 +1,118 @@
-// All tasks, newest first.
-import { el, fill, link, table } from './dom.js';
+// The Tasks tab: running, queued and ended tasks on one page. A sweep takes one row in each list, until it is opened.
+import { bar, el, fill, link, table } from './dom.js';
 import { call } from './net.js';
-import { matcher } from './filters.js';
-import { clock, count, span } from './words.js';
+import { privateQueued } from './outlook.js';
+import { address } from './place.js';
+import { poll } from './poll.js';
+import { redraw } from './redraw.js';
+import { maySubmit } from './roles.js';
+import { sweepButtons } from './taskactions.js';
+import { hasEnded, meanUse, placeText, requestText, roughSpan, rowLink, slicesOf, startText, taskName, timeSince, timeUntil } from './taskwords.js';
+import { badge, emptyState, meter, tenantName } from './widgets.js';
+import { clock, count, num, percent } from './words.js';
 
-const perPage = 200;
+const firstLimit = 20;
+const maxLimit = 1000;
 
 export function tasks(root, store, at) {
-  let filters = at.filters, items = [], next = '', pages = 1, busy = false, again = false, closed = false, fault = '';
+  let filters = at.filters;
+  let limit = firstLimit;
+  const lists = el('div', { class: 'column tasklists' });
+  const refusal = el('p', { role: 'alert', class: 'fault banner' });
+  const poller = poll(3000, () => {
+    const { tenant, pool, state, array, q } = filters;
+    return call(address('/v1/task-overview', { tenant, pool, state, array, search: q, limit }));
+  }, draw);
+  fill(root, poller.fault, refusal, lists);
 
-  function query(after) {
-    const q = new URLSearchParams({ order: 'desc', limit: String(perPage) });
-    for (const k of ['tenant', 'pool', 'state']) if (filters[k]) q.set(k, filters[k]);
-    if (after) q.set('after', after);
-    return '/v1/tasks?' + q;
+  function showMore() {
+    limit = Math.min(4 * limit, maxLimit);
+    poller.now();
   }
 
-  async function load() {
-    if (busy) { again = true; return; }
-    busy = true;
-    again = false;
-    try {
-      const out = [];
-      next = '';
-      for (let i = 0; i < pages; i++) {
-        const page = await call(query(next));
-        out.push(...page.items);
-        next = page.next || '';
-        if (!next) break;
-      }
-      items = out;
-      fault = '';
-    } catch (e) { fault = e.message; }
-    if (closed) return;
-    render();
-    await new Promise((done) => setTimeout(done, 1500));
-    busy = false;
-    if (again && !closed) load();
+  function draw({ running, queued, ended }) {
+    const narrowed = filters.q || filters.tenant || filters.array || !['queued', 'active', undefined].includes(filters.state);
+    const others = narrowed ? 0 : privateQueued(queued, store, filters.pool);
+    const sweep = filters.array && [...running.rows, ...queued.rows, ...ended.rows].find((row) => row.progress);
+    const sections = [['Running', running], ['Queued', queued], ['Ended', ended]].filter(([, list]) => list.tasks > 0);
+    redraw(lists, sweep && el('section', { class: 'card' },
+      el('div', { class: 'row cardhead' }, el('h2', null, `Sweep ${taskName(sweep.task)} `, el('small', null, `array ${sweep.task.array_spec}`)),
+        sweep.progress.failed > (sweep.progress.cancelled ?? 0) && link(address('/tasks', { array: filters.array, state: 'failed,expired' }), { class: 'button' }, 'Show failed'),
+        maySubmit(store.self) && sweepButtons(sweep, refusal, poller.now)), sweepProgress(sweep.progress)),
+    sections.map(([name, list]) => section(name, list, store, limit < maxLimit && showMore)),
+    sections.length === 0 && noTasks(narrowed || filters.pool, filters.state, others, store.self),
+    others > 0 && el('p', { class: 'dim' }, `Other tenants have ${count(others, 'task')} queued. Positions count them too.`));
   }
 
-  function render() {
-    const match = matcher(filters.q);
-    const rows = items.filter((t) => !match || match(`#${t.id} ${t.name || ''} ${t.tenant} ${t.pool} ${t.request} ${t.state} ${t.class || ''}`));
-    fill(root, fault ? el('p', { role: 'alert', class: 'fault' }, fault) : null,
-      el('p', { class: 'tools dim', role: 'status' }, count(rows.length, 'task') + (next ? ', newest first; there are more' : ', newest first')),
-      table('Tasks', columns, rows, 'No task matches the filters.'),
-      next ? el('button', { class: 'more', 'data-key': 'more', onclick: () => { pages++; busy = false; load(); } }, 'Show more') : null);
-  }
-
-  return { update(topics) { if (topics.has('tasks')) load(); }, filter(f) { filters = f; pages = 1; render(); busy = false; load(); }, close() { closed = true; } };
+  return {
+    update(topics) { if (topics.has('tasks')) poller.soon(); },
+    filter(changed) {
+      filters = changed;
+      limit = firstLimit;
+      poller.now();
+    },
+    close: poller.close,
+  };
 }
 
-const marks = { queued: '◷', starting: '◔', running: '▶', yielding: '◁', parked: '⏸', succeeded: '✓', failed: '✕', cancelled: '⊘', expired: '⌛' };
-
-// badge is a state with a mark of its own, so that colour is not all that tells them apart.
-export function badge(state) { return el('span', { class: 'badge ' + state }, el('span', { 'aria-hidden': 'true' }, (marks[state] || '·') + ' '), state); }
-
-function ran(t) {
-  if (!t.started) return '–';
-  return span(((t.ended ? Date.parse(t.ended) : Date.now()) - Date.parse(t.started)) / 1000);
+function noTasks(narrowed, state, others, self) {
+  if (narrowed) return emptyState('No task matches the filters', link('/tasks', null, 'Show all tasks'));
+  const title = state !== 'queued' ? 'No tasks' : others ? 'You have nothing queued' : 'The queue is empty';
+  return emptyState(title, maySubmit(self) && [link('/submit', null, 'Run a task'), ', or type ', el('code', null, 'gpupool run COMMAND'), ' in a terminal.']);
 }
 
-const columns = [
-  { name: 'Task', cell: (t) => link('/tasks/' + t.id, null, `#${t.id} ${t.name || ''}`) },
-  { name: 'State', cell: (t) => badge(t.state) },
-  { name: 'Tenant', cell: (t) => t.tenant },
-  { name: 'Pool', cell: (t) => t.pool },
-  { name: 'Request', cell: (t) => t.request },
-  { name: 'Submitted', cell: (t) => clock(t.submitted) },
-  { name: 'Ran for', class: 'n', cell: ran },
-  { name: 'Reason', class: 'wide', cell: (t) => t.reason.message || t.reason.code || '–' },
-];
+function section(name, list, store, showMore) {
+  const columns = [
+    { name: 'Task', cell: rowLink },
+    { name: name === 'Queued' ? 'Position' : 'State', cell: stateCell },
+    { name: 'Tenant', cell: ({ task }) => tenantName(task.tenant, store.self) },
+    { name: 'Request', cell: ({ task }) => [requestText(task), store.pools.length > 1 && el('small', null, ` in ${task.pool}`)] },
+    ...ownColumns[name],
+  ];
+  return el('section', { class: 'card flush', 'data-key': name },
+    el('div', { class: 'row cardhead' }, el('h2', null, name, ' ', el('small', null, num(list.tasks)))), table(`${name} tasks`, columns, list.rows),
+    list.more > 0 && el('p', { class: 'cardfoot dim' }, `${count(list.more, 'more row')}. `,
+      showMore ? el('button', { class: 'link', 'data-key': `more${name}`, onclick: showMore }, 'Show more') : 'Search or filter to find them.'));
+}
+
+const reason = ({ task }) => el('span', { class: 'dim twolines', title: task.reason.message }, task.reason.message);
+const progressOr = (cell) => (row) => (row.count > 1 && row.progress ? sweepProgress(row.progress) : cell(row));
+const aside = (text) => el('small', null, ` · ${text}`);
+
+const ownColumns = {
+  Running: [
+    { name: 'Time', cell: ({ task }) => [roughSpan(task.run_seconds ?? 0), task.runs_until && aside(`${timeUntil(task.runs_until)} left`)] },
+    { name: 'Activity', class: 'wide', cell: progressOr(activity) },
+  ],
+  Queued: [
+    { name: 'Start', cell: ({ task }) => [startText(task).replace(/^starts? /, ''), aside(`waited ${timeSince(task.submitted)}`)] },
+    { name: 'Why it waits', class: 'wide', cell: reason },
+  ],
+  Ended: [
+    { name: 'Ended', cell: ({ task }) => [clock(task.ended), task.started && aside(`ran ${roughSpan(task.run_seconds ?? 0)}`)] },
+    { name: 'Outcome', class: 'wide', cell: progressOr(reason) },
+  ],
+};
+
+function stateCell({ task, count: folded }) {
+  if (task.state !== 'queued') return badge(folded === 1 ? task.state : hasEnded(task) ? 'ended' : 'running');
+  if (!task.position) return badge('queued', task.held ? 'held' : 'waiting');
+  return [el('span', { class: 'position' }, num(task.position)),
+    el('small', null, folded > 1 && ' onward', task.priority !== 'normal' && ` ${task.priority} priority`)];
+}
+
+function activity(row) {
+  const { task } = row;
+  if (task.state !== 'running') return reason(row);
+  const use = meanUse(slicesOf(task));
+  const idle = task.usage?.kind === 'idle' && task.tenant !== 'models';
+  return el('div', { class: 'oneline' }, idle ? badge('idle', `idle for ${timeSince(task.usage.since)}`) : use !== null && meter(use, percent(use)),
+    el('span', { class: 'dim clip' }, placeText(task) && `on ${placeText(task)}`));
+}
+
+// sweepProgress separates the expired and the cancelled tasks, which the API also counts as failed.
+export function sweepProgress({ size, succeeded, failed, running, waiting, expired = 0, cancelled = 0 }) {
+  const parts = Object.entries({ succeeded, failed: failed - expired - cancelled, expired, cancelled, running, queued: waiting }).filter(([, n]) => n);
+  return el('div', { class: 'progress' }, bar(parts.map(([state, n]) => ({ share: n / size, class: state }))),
+    el('small', null, parts.map(([state, n]) => `${num(n)} ${state}`).join(', ')));
+}

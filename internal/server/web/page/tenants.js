@@ -24,7 +24,7 @@ function columns(most) {
     { name: 'Guaranteed', class: 'n', cell: (t) => (t.guarantee_gpus ? num(t.guarantee_gpus) : 'none') },
     { name: 'Quota usage', class: 'wide', cell: (t) => quota(t, most) },
     { name: 'Running', class: 'n', cell: (t) => ofMost(t.running, t.max_running) },
-    { name: 'Queued', class: 'n', cell: (t) => link(`/queue?tenant=${encodeURIComponent(t.name)}`, null, ofMost(t.waiting, t.max_waiting)) },
+    { name: 'Queued', class: 'n', cell: (t) => link(`/tasks?state=queued&tenant=${encodeURIComponent(t.name)}`, null, ofMost(t.waiting, t.max_waiting)) },
     { name: 'Weight', class: 'n', cell: (t) => num(t.weight) },
   ];
 }
@@ -33,6 +33,7 @@ function ofMost(n, most) { return most ? `${num(n)} of ${num(most)}` : num(n); }
 
 // quota draws all tenants on one scale, with marks where guarantee and limit are.
 function quota(t, most) {
+  if (!t.limit_gpus && !t.guarantee_gpus) return el('span', { class: 'dim' }, 'no quota');
   const box = el('div', { class: 'quota' }, bar([{ share: Math.min(t.held_gpus, t.guarantee_gpus || 0) / most, class: 'held', name: 'guaranteed' },
     { share: (t.held_gpus - Math.min(t.held_gpus, t.guarantee_gpus || 0)) / most, class: t.guarantee_gpus ? 'over' : 'held', name: 'allocated' }]));
   for (const [at, cls] of [[t.guarantee_gpus, 'mark g'], [t.limit_gpus, 'mark l']]) {
@@ -41,6 +42,6 @@ function quota(t, most) {
     m.style.left = (100 * Math.min(1, at / most)).toFixed(2) + '%';
     box.append(m);
   }
-  const says = t.limit_gpus ? `${Math.round(100 * t.held_gpus / t.limit_gpus)} % of its limit` : t.guarantee_gpus ? (t.held_gpus > t.guarantee_gpus ? 'above its guarantee' : 'within its guarantee') : 'no quota';
+  const says = t.limit_gpus ? `${Math.round(100 * t.held_gpus / t.limit_gpus)} % of its limit` : t.held_gpus > t.guarantee_gpus ? 'above its guarantee' : 'within its guarantee';
   return [box, el('span', { class: 'dim' }, says)];
 }

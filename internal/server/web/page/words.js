@@ -29,8 +29,6 @@ export function clock(t, withSeconds) {
   return day + pad(d.getHours()) + ':' + pad(d.getMinutes()) + (withSeconds ? ':' + pad(d.getSeconds()) : '');
 }
 
-export function ago(t, now) { return span(((now || Date.now()) - new Date(t)) / 1000); }
-
 export function mib(n) { return n >= 1024 ? num(Math.round(n / 102.4) / 10) + ' GiB' : n + ' MiB'; }
 
 // useWord names how busy something is; the marks are those of docs/idle.md.
@@ -41,6 +39,3 @@ export function useWord(percentBusy) {
   if (percentBusy < 90) return 'busy';
   return 'full';
 }
-
-// kindWord is a short name for the kind of an event, beside its words.
-export function kindWord(kind) { return kind.replace('.', ' '); }

@@ -1,0 +1,76 @@
+// Creates, lists and revokes inference keys, beside the endpoint's URL and an example.
+import { sure } from './dialog.js';
+import { el, fill, table } from './dom.js';
+import { modelConnect } from './modelconnect.js';
+import { all, call } from './net.js';
+import { poll } from './poll.js';
+import { redraw } from './redraw.js';
+import { maySubmit } from './roles.js';
+import { badge, card, codeBlock, field, options } from './widgets.js';
+import { clock } from './words.js';
+
+export function apiKeys(root, store) {
+  const { self } = store;
+  // The server lets no token but an admin's create keys, because a leaked one could then outlive its revocation.
+  const mayCreate = maySubmit(self) && (self.role === 'admin' || self.how !== 'token');
+  const [create, list, connect] = Array.from({ length: 3 }, () => el('div', { class: 'column' }));
+  const refusal = el('p', { role: 'alert', class: 'fault banner' });
+  const poller = poll(15000, () => Promise.all([call('/v1/models'), mayCreate && all('/v1/tokens'), all('/v1/tenants')]), ([models, tokens, tenants]) => {
+    if (!connect.firstChild) {
+      fill(connect, modelConnect(models.data.map((model) => model.id)));
+      fill(create, mayCreate ? createCard(self, tenants, change) : cannotCreate(self));
+    }
+    redraw(list, tokens && keyTable(tokens.filter((token) => token.role === 'inference').reverse(), change));
+  });
+  fill(root, poller.fault, refusal, el('div', { class: 'column' }, el('div', { class: 'halves' }, create, connect), list));
+
+  async function change(path, request) {
+    refusal.textContent = '';
+    const answer = await call(path, request).catch((error) => { refusal.textContent = error.message; });
+    poller.now();
+    return answer;
+  }
+  return { close: poller.close };
+}
+
+function cannotCreate(self) {
+  return card('Create a key', el('p', null, maySubmit(self)
+    ? ['You signed in with a token. It can call models itself, but cannot create keys. Sign in with single sign-on, or with ', el('code', null, 'gpupool open'), ' on the server, or ask an admin.']
+    : 'Your sign-in is read-only. Ask an admin for a key.'));
+}
+
+function createCard(self, tenants, change) {
+  const admin = self.role === 'admin';
+  const secret = el('div', { role: 'status', class: 'secret' });
+  const button = el('button', { class: 'main', 'data-key': 'createkey' }, 'Create key');
+  const lifetimes = [['2160h', 'in 90 days'], ['720h', 'in 30 days'], ['168h', 'in 7 days'], ...admin ? [['never']] : []];
+  const form = el('form', { class: 'inlineform', onsubmit: async (event) => {
+    event.preventDefault();
+    button.disabled = true;
+    const key = await change('/v1/tokens', { method: 'POST', body: { role: 'inference', ...Object.fromEntries(new FormData(form)) } });
+    button.disabled = false;
+    if (!key) return;
+    form.reset();
+    fill(secret, el('p', null, el('strong', null, 'Copy the key now.'), ' It is not shown again.'), codeBlock(key.token));
+    secret.querySelector('button').focus();
+  } },
+  field('Name', el('input', { name: 'name', required: true, maxlength: 128, autocomplete: 'off', placeholder: 'what it is for' })),
+  admin && field('Tenant', el('select', { name: 'tenant' }, options(tenants.map((t) => t.name).filter((name) => name !== 'models'), self.pays ?? 'default'))),
+  field('Expires', el('select', { name: 'expires_in' }, options(lifetimes))), button);
+  return card('Create a key', el('p', { class: 'dim' }, "A key can call its tenant's models, and nothing else."), form, secret);
+}
+
+function keyTable(keys, change) {
+  async function revoke(key) {
+    const confirmed = await sure(`Revoke ${key.name || key.id}?`, 'Clients that use this key stop working at once.', 'Revoke the key', { danger: true });
+    if (confirmed) change(`/v1/tokens/${key.id}`, { method: 'DELETE' });
+  }
+  return el('section', { class: 'card flush' }, el('h2', { class: 'cardhead' }, 'Keys'), table('Inference keys', [
+    { name: 'Name', cell: (key) => [key.name, ' ', el('small', null, key.id)] },
+    { name: 'Tenant', cell: (key) => key.tenant },
+    { name: 'Models', cell: (key) => key.limits?.models?.join(', ') || 'all' },
+    { name: 'Last used', cell: (key) => (key.last_used ? clock(key.last_used) : '–') },
+    { name: 'Expires', cell: (key) => (key.expired ? badge('expired') : key.expires?.slice(0, 10) ?? 'never') },
+    { name: 'Actions', class: 'n acts', cell: (key) => el('button', { 'data-key': `revoke-${key.id}`, onclick: () => revoke(key) }, 'Revoke') },
+  ], keys, 'No keys yet.'));
+}

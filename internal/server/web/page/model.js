@@ -1,0 +1,103 @@
+// A model's page: its state and requests, and for operators its log and its revisions.
+import { el, fill, link } from './dom.js';
+import { logView } from './logview.js';
+import { actionButton, modelButtons, modelPath, modelState } from './modelactions.js';
+import { exampleRequest } from './modelconnect.js';
+import { goodShare, requestTable, ttft } from './modelrequests.js';
+import { call } from './net.js';
+import { address } from './place.js';
+import { poll } from './poll.js';
+import { redraw } from './redraw.js';
+import { mayRun } from './roles.js';
+import { commandLine } from './taskwords.js';
+import { badge, card, codeBlock, facts, tiles } from './widgets.js';
+import { clock, mib, num, percent } from './words.js';
+
+export function model(root, store, at) {
+  const name = at.filters.model;
+  const [above, logBox, main, beside, below] = Array.from({ length: 5 }, () => el('div', { class: 'column' }));
+  const poller = poll(2000, () => Promise.all([call(modelPath(name)), call('/v1/model-activity?minutes=1')]), draw);
+  const page = { store, refusal: el('p', { role: 'alert', class: 'fault banner' }), reload: poller.now };
+  let log = null;
+  fill(root, poller.fault, page.refusal, el('div', { class: 'models column' }, above,
+    el('div', { class: 'twocolumns' }, el('div', { class: 'column' }, logBox, main), beside), below));
+
+  function draw([shown, activity]) {
+    if (shown.spec && !log) { // Only those who get the definition may read the log, which can hold any tenant's prompts.
+      log = logView({ path: (tail) => address(`${modelPath(shown.id)}/logs`, { tail }), fileName: `${shown.id}.log` });
+      fill(logBox, log.element);
+    }
+    const requests = (activity.requests ?? []).filter((request) => request.model === shown.id);
+    redraw(at.title, el('span', { class: 'clip', title: shown.id }, shown.id), ' ', modelState(shown));
+    redraw(at.tools, modelButtons(shown, page));
+    redraw(above, notes(shown).map((text) => el('p', { class: 'note' }, text)), summary(shown, requests));
+    redraw(main, card('Call it', codeBlock(exampleRequest('curl', shown.id), 'shell'), el('p', null, link('/keys', null, 'Create an API key'))), transitionsCard(shown));
+    redraw(beside, revisionsCard(shown, page), detailsCard(shown));
+    redraw(below, el('section', { class: 'card flush' }, el('h2', { class: 'cardhead' }, 'Recent requests'), requestTable(requests.slice(0, 20))));
+  }
+
+  return { close() {
+    poller.close();
+    log?.close();
+  } };
+}
+
+function notes({ reason, revision, fit }) {
+  const failure = revision?.state === 'failed' && `The last change failed, so the revision before it serves. ${revision.failure ?? ''}`;
+  return [failure || reason, revision?.state === 'rolling_out' && `A change is rolling out. ${revision.waits ?? ''}`, ...fit?.warnings ?? []].filter(Boolean);
+}
+
+function summary({ usage = [], running, waiting, cache }, requests) {
+  const used = (key) => usage.reduce((n, row) => n + (row[key] ?? 0), 0);
+  return tiles([
+    ['Requests', num(used('requests')), `${num(used('failed'))} failed`],
+    ['Good requests', goodShare(used('good'), used('judged')), 'answered within the SLOs'],
+    ['TTFT p50 / p95', ttft(requests), 'of its recent requests'],
+    ['Requests running', num(running), `${num(waiting)} queued${cache ? `, KV cache ${percent(cache.kv_use)} full` : ''}`],
+  ]);
+}
+
+function detailsCard({ spec, fit, copies, aliases, base, context_length: context, runs_as: user }) {
+  return card('Details', facts([
+    ['Replicas', copies.map((copy) => `${copy.state}${copy.changes ? ` → ${copy.changes}` : ''} on ${copy.host}`).join('; ') || 'none: a request starts one'],
+    ['Aliases', aliases?.join(', ')],
+    ['Adapter of', base],
+    ['Context', context && `${num(context)} tokens`],
+    ['Engine', [fit?.engine, copies[0]?.version].filter(Boolean).join(' ')],
+    ['Weights', fit?.weights_mib && mib(fit.weights_mib)],
+    ['Source', spec?.source],
+    ['Image', spec?.image],
+    ['Command', spec?.command && el('code', null, commandLine(spec.command))],
+    ['Runs as', user],
+    ['Tenants', spec?.tenants?.join(', ')],
+  ]));
+}
+
+function revisionsCard(shown, page) {
+  const { history = [], fixed } = shown;
+  const mayUndo = mayRun(page.store.self) && !fixed;
+  const entries = history.map((entry, i) => el('li', null,
+    el('div', { class: 'row' }, el('strong', null, `Revision ${entry.number}`), entry.serving && badge('running', 'serving'), badge(entry.state),
+      mayUndo && !entry.serving && entry.state !== 'failed' && actionButton(shown, page, { action: `undo?to=${entry.number}`, text: `Undo to ${entry.number}`,
+        warning: 'Its definition comes back as a new revision. If it needs new engines, the present ones serve until those have answered.' })),
+    el('small', null, [entry.created && clock(entry.created), entry.cause].filter(Boolean).join(' · ')),
+    entry.changed?.map((name) => el('div', null, el('code', null, changeText(name, history[i - 1]?.spec, entry.spec)))),
+    entry.failure && el('div', { class: 'fault twolines', title: entry.failure }, entry.failure)));
+  return history.length > 0 && card('Revisions', el('ol', { class: 'holders revisions' }, entries.reverse()),
+    fixed && el('small', null, 'This model is defined in the configuration file, and is changed there.'));
+}
+
+// changeText shows only the words of a list that differ. It leaves out the environment, which may hold credentials.
+function changeText(name, older, newer) {
+  const [before, after] = [older?.[name], newer[name]];
+  if (!older || name === 'env' || before === after) return `${name} changed`;
+  if (!Array.isArray(before ?? after)) return `${name}: ${[before, after].map((value) => JSON.stringify(value) ?? 'default').join(' → ')}`;
+  const only = (sign, words = [], others = []) => words.filter((word) => !others.includes(word)).join(' ').replace(/^(?=.)/, ` ${sign} `);
+  return `${name}:${only('−', before, after) + only('+', after, before) || ' changed'}`;
+}
+
+function transitionsCard({ transitions = [] }) {
+  const why = (t) => [t.reason.replaceAll('_', ' '), t.for_model && ` for model ${t.for_model}`, t.for_task && ` for task ${t.for_task}`, t.detail && `: ${t.detail}`];
+  return transitions.length > 0 && card('What its engines did', el('ol', { class: 'told' }, transitions.slice(-8).reverse().map((t) =>
+    el('li', null, el('time', { datetime: t.at }, clock(t.at, true)), el('span', null, t.phase.replaceAll('_', ' '), ' · ', el('span', { class: 'dim' }, why(t)))))));
+}

@@ -1,0 +1,42 @@
+// A model's state, and the buttons that change it.
+import { sure } from './dialog.js';
+import { el, link } from './dom.js';
+import { call } from './net.js';
+import { address } from './place.js';
+import { mayRun, maySubmit } from './roles.js';
+import { badge } from './widgets.js';
+
+export function modelPath(name) { return `/v1/models/${encodeURIComponent(name)}`; }
+
+export function modelState(model) {
+  const text = model.loading ? 'loading' : model.unloading ? 'unloading' : model.state;
+  return [badge(model.state, text), model.revision?.state === 'failed' && [' ', badge('failed', 'change failed')]];
+}
+
+// actionButton posts an action, after a question if it has a warning. The page has the element for the server's refusal,
+// and a function to reload.
+export function actionButton(model, page, { action, text, warning, disabled }) {
+  return el('button', { 'data-key': `${action}-${model.id}`, disabled, onclick: async () => {
+    if (warning && !await sure(`${text}: ${model.id}`, warning, text)) return;
+    page.refusal.textContent = '';
+    try {
+      await call(`${modelPath(model.id)}/${action}`, { method: 'POST' });
+    } catch (error) {
+      page.refusal.textContent = error.message;
+      page.refusal.scrollIntoView({ block: 'nearest' });
+    }
+    page.reload();
+  } }, text);
+}
+
+export function modelButtons(model, page) {
+  const unloaded = model.state === 'cold' && model.copies.length === 0;
+  return [
+    maySubmit(page.store.self) && link(address('/chat', { model: model.id }), { class: 'button', 'data-key': `chat-${model.id}` }, 'Chat'),
+    mayRun(page.store.self) && [
+      actionButton(model, page, { action: 'load', text: 'Load', disabled: model.state === 'awake' || model.loading }),
+      actionButton(model, page, { action: 'unload', text: 'Unload', disabled: Boolean(model.base) || unloaded || model.unloading,
+        warning: 'Its running requests finish. The next request waits for a cold start.' }),
+    ],
+  ];
+}

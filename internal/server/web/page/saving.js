@@ -1,0 +1,41 @@
+// Compares the GPU hours that were held with what the same work would have held without gpupool.
+import { el } from './dom.js';
+import { goodShare } from './modelrequests.js';
+import { dayMs, plot } from './plot.js';
+import { card, facts, meter } from './widgets.js';
+import { percent } from './words.js';
+
+export function hours(n) { return n.toLocaleString('en', n < 1 ? { maximumSignificantDigits: 2 } : { maximumFractionDigits: n < 100 ? 1 : 0 }); }
+
+export function saved(held, otherwise) { return !otherwise ? '–' : otherwise > held ? percent(1 - held / otherwise) : 'nothing'; }
+
+// spentByModels includes the GPUs that the floor kept empty, because nobody else could use them.
+export function spentByModels(report) { return report.held_gpu_hours + (report.kept_gpu_hours ?? 0); }
+
+export function modelSaving(report) {
+  const withSpent = (row) => ({ ...row, spent: spentByModels(row) });
+  return card('The saving on models', comparison(withSpent(report), report.days.map(withSpent), [
+    { key: 'spent', name: 'with gpupool', style: 'held', area: true },
+    { key: 'static_gpu_hours', name: 'static packing', style: 'needed' },
+    { key: 'dedicated_gpu_hours', name: 'dedicated GPUs', style: 'would' },
+  ]), el('p', { class: 'dim' }, 'Good requests: ', goodShare(report.good, report.judged), '. A model counts from its first answer until a day after its last. ',
+    'Static packing keeps all such models awake, on as few GPUs as their memory allows.'));
+}
+
+export function taskSaving({ total, rows, models }) {
+  return total.static_gpu_hours > 0 && card('The saving on tasks', comparison(total, rows, [
+    { key: 'held_gpu_hours', name: 'with gpupool', style: 'held', area: true },
+    { key: 'static_gpu_hours', name: 'whole GPUs', style: 'would' },
+  ]), el('p', { class: 'dim' }, 'Without slices and parking, each task would hold whole GPUs for its entire run.', models && " The models' workers count as tasks."));
+}
+
+// comparison shows the totals of each series against the first, and their daily means if there are several days.
+function comparison(total, days, series) {
+  const most = Math.max(...series.map(({ key }) => total[key]));
+  const text = (key, i) => `${hours(total[key])} GPU hours${i ? `: ${saved(total[series[0].key], total[key])} saved` : ''}`;
+  const periods = days.filter((day) => day.hours > 0).map((day) => ({
+    from: Date.parse(day.day), to: Date.parse(day.day) + dayMs, ...Object.fromEntries(series.map(({ key }) => [key, day[key] / day.hours])),
+  }));
+  return el('div', { class: 'comparison' }, facts(series.map(({ key, name }, i) => [name, meter(total[key] / most, text(key, i), i ? 'would' : 'held')])),
+    periods.length > 1 && [el('h3', null, 'GPUs by day, on average'), plot({ title: 'GPUs by day', periods, series, days: true })]);
+}

@@ -1,0 +1,86 @@
+// The Usage tab: GPU hours by user, tokens by key, and the saving. docs/savings.md defines the figures.
+import { bar, el, fill, table } from './dom.js';
+import { call } from './net.js';
+import { address, setFilters } from './place.js';
+import { dayMs } from './plot.js';
+import { poll } from './poll.js';
+import { redraw } from './redraw.js';
+import { hours, modelSaving, saved, spentByModels, taskSaving } from './saving.js';
+import { roughSpan } from './taskwords.js';
+import { options, tenantName, tiles } from './widgets.js';
+import { clock, count, num, percent } from './words.js';
+
+const periods = [['1', 'Today (UTC)'], ['7', 'Last 7 days'], ['30', 'Last 30 days'], ['400', 'Last 400 days']];
+const meanWait = (row) => (row.placed ? roughSpan(row.waited_s / row.placed) : '–');
+const idleShare = (row) => (row.held_gpu_hours > row.held_unknown_gpu_hours ? percent(row.held_idle_gpu_hours / row.held_gpu_hours) : '–');
+
+export function usage(root, store, at) {
+  const period = el('select', { 'aria-label': 'Period', onchange: () => setFilters({ days: period.value }) }, options(periods, at.filters.days ?? '7'));
+  const page = el('div', { class: 'column usage' });
+  const poller = poll(15000, () => {
+    const from = new Date(Date.now() - (period.value - 1) * dayMs).toISOString().slice(0, 10);
+    return Promise.all([call('/v1/model-usage'), ...['tenant', 'day', 'pool'].map((by) => call(address('/v1/report', { by, from })))]);
+  }, ([keys, byTenant, byDay, byPool]) => redraw(page, summary(byDay),
+    hoursCard('GPU hours by user', 'Tenant', (row) => tenantName(row.tenant, store.self), byTenant.rows),
+    tokensCard(keys.items, store.self),
+    el('div', { class: 'halves' }, byDay.models && modelSaving(byDay.models), taskSaving(byDay)),
+    byPool.rows.length > 1 && hoursCard('GPU hours by pool', 'Pool', (row) => row.pool, byPool.rows)));
+  fill(at.tools, period);
+  fill(root, poller.fault, page);
+  return { filter: poller.now, close: poller.close };
+}
+
+function summary({ total, models, since }) {
+  return tiles([
+    ['GPU hours', hours(total.held_gpu_hours), `since ${clock(since)}`],
+    ['Idle', idleShare(total), 'of those hours'],
+    ['Mean wait', meanWait(total), `of ${count(total.placed, 'start')}`],
+    ['Saved on tasks', saved(total.held_gpu_hours, total.static_gpu_hours), 'against whole GPUs'],
+    models && ['Saved on models', saved(spentByModels(models), models.dedicated_gpu_hours), 'against dedicated GPUs'],
+  ]);
+}
+
+function legend(entries) { return el('ul', { class: 'legend' }, Object.entries(entries).map(([kind, name]) => el('li', null, el('i', { class: `seg ${kind}` }), name))); }
+
+function hoursCard(title, name, cell, rows) {
+  const sorted = [...rows].sort((a, b) => b.held_gpu_hours - a.held_gpu_hours);
+  const most = sorted[0]?.held_gpu_hours;
+  return el('section', { class: 'card flush' }, el('div', { class: 'row cardhead' }, el('h2', null, title), legend({ held: 'allocated', idle: 'of which idle' })),
+    table(title, [
+      { name, cell },
+      { name: 'Share', class: 'wide', cell: (row) => bar([
+        { share: (row.held_gpu_hours - row.held_idle_gpu_hours) / most, class: 'held' }, { share: row.held_idle_gpu_hours / most, class: 'idle' }]) },
+      { name: 'GPU hours', class: 'n', cell: (row) => hours(row.held_gpu_hours) },
+      { name: 'Idle', class: 'n', cell: idleShare },
+      { name: 'Mean wait', class: 'n', cell: meanWait },
+      { name: 'Succeeded', class: 'n', cell: (row) => num(row.succeeded) },
+      { name: 'Failed', class: 'n', cell: (row) => num(row.failed) },
+    ], sorted, 'No task has run in this period.'));
+}
+
+const counters = { prompt_tokens: 'Tokens in', completion_tokens: 'Tokens out', requests: 'Requests', failed: 'Failed' };
+const tokensOf = (row) => row.prompt_tokens + row.completion_tokens;
+
+// sumByKey adds up the API's rows, of which a key has one for each model.
+function sumByKey(items) {
+  const sums = new Map();
+  for (const item of items) {
+    const id = `${item.tenant} ${item.key}`;
+    if (!sums.has(id)) sums.set(id, { ...item });
+    else for (const counter of Object.keys(counters)) sums.get(id)[counter] += item[counter];
+  }
+  return [...sums.values()].sort((a, b) => tokensOf(b) - tokensOf(a));
+}
+
+function tokensCard(items, self) {
+  const rows = sumByKey(items);
+  return el('section', { class: 'card flush' },
+    el('div', { class: 'row cardhead' }, el('h2', null, 'Tokens by key ', el('small', null, 'all time')), legend({ asleep: 'in', held: 'out' })),
+    table('Tokens by key', [
+      { name: 'Key', cell: (row) => el('span', { title: row.key }, row.key_name || row.key || 'before keys were counted') },
+      { name: 'Share', class: 'wide', cell: (row) => bar([
+        { share: row.prompt_tokens / tokensOf(rows[0]), class: 'asleep' }, { share: row.completion_tokens / tokensOf(rows[0]), class: 'held' }]) },
+      { name: 'Tenant', class: 'n', cell: (row) => (row.tenant ? tenantName(row.tenant, self) : '–') },
+      ...Object.entries(counters).map(([counter, name]) => ({ name, class: 'n', cell: (row) => num(row[counter]) })),
+    ], rows, 'No model has been called yet.'));
+}
