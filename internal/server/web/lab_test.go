@@ -40,8 +40,9 @@ func newLab(t *testing.T) *lab {
 	l.tenant("vision", apitype.TenantSpec{})
 	l.load("* 0.72 0.4\n1 0.88 0.75\n2 0.15 0.3\n3 0.45 0.5\n4 0 0.2\n")
 	run := func(state, script string, spec apitype.TaskSpec) uint64 {
-		spec.Command, spec.Dir, spec.OnIdle = []string{"sh", spec.Name + ".sh"}, l.data, "keep"
-		ok(t, os.WriteFile(filepath.Join(spec.Dir, spec.Command[1]), []byte(script), 0o600))
+		file := spec.Name + ".sh"
+		ok(t, os.WriteFile(filepath.Join(l.data, file), []byte(script), 0o600))
+		spec.Command, spec.Env, spec.OnIdle = []string{"sh", "-c", ". " + file}, []string{"PATH=" + l.data + ":" + os.Getenv("PATH")}, "keep"
 		id := l.submit(spec).ID
 		l.reach(id, state)
 		return id

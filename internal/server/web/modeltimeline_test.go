@@ -19,6 +19,7 @@ func fortyModels(p *pool) []byte {
 	ok(p.t, err)
 	report, err := p.admin.Report(p.t.Context(), client.ReportQuery{By: "day"})
 	ok(p.t, err)
+	report.Rows = []apitype.ReportRow{} // The one answer stands for every grouping.
 	report.Models = &apitype.ModelReport{ModelSavings: apitype.ModelSavings{HeldHours: 5, StaticHours: 14, DedicatedHours: 40, Judged: 100, Good: 97}}
 	var list apitype.ModelList
 	activity := apitype.ModelActivity{Now: time.Now()}

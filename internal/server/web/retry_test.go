@@ -10,6 +10,22 @@ import (
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 )
 
+// A cluster under an autoscaler can have no GPU at all. The fake driver always has some, so its answers are emptied.
+func TestNoGPUs(t *testing.T) {
+	hosttest.Long(t)
+	chromium(t)
+	p := serve(t, "1x1xH100-80GB", "")
+	b := open(t, p, laptop, p.token, "/")
+	b.sees("1 GPU available")
+	b.exec(`const real = fetch; window.fetch = async (path, how) => /v1.(map|gpus)/.test(path) ?
+		Response.json({...await (await real(path, how)).json(), hosts: [], gpus: [], items: []}) : real(path, how)`)
+	b.sees("No GPUs yet")
+	b.checkLooks("no-gpus")
+	b.visit("/bookings")
+	b.sees("0 of 0 GPUs")
+	b.checkConsole()
+}
+
 // Failed requests are retried, and drafts and expanded lists survive navigation.
 func TestRetriesAndDrafts(t *testing.T) {
 	hosttest.Long(t)

@@ -20,7 +20,7 @@ const sum = (items, key) => items.reduce((n, item) => n + (item[key] ?? 0), 0);
 export function models(root, store, at) {
   const page = { store, filters: at.filters, gpus: new Map(), expanded: false, onlyBad: false, draw };
   const [above, needs, below] = ['column', 'needs', 'column'].map((name) => el('div', { class: name }));
-  const timeline = modelTimeline(() => poller.now(), (name) => name && go(modelAddress(name)));
+  const timeline = modelTimeline(changePeriod, (name) => name && go(modelAddress(name)));
   const charts = el('div', { class: 'column', hidden: true }, timeline.element, needs);
   const poller = poll(2000, () => load(timeline.minutes(), page.gpus), (answer) => {
     Object.assign(page, answer);
@@ -30,6 +30,11 @@ export function models(root, store, at) {
   page.reload = poller.now;
   fill(at.tools, link('/keys', { class: 'button' }, 'API keys and URL'));
   fill(root, poller.fault, el('div', { class: 'models column' }, above, charts, page.refusal, below));
+
+  function changePeriod() {
+    poller.setInterval(2000 * Math.ceil(timeline.minutes() / 10)); // An hour has thousands of bars, which barely move.
+    poller.now();
+  }
 
   function draw() {
     const { list, activity } = page;

@@ -2,7 +2,7 @@
 import { el } from './dom.js';
 
 // poll passes the result of load to show: at once, and then every so many milliseconds while the tab is visible. It
-// returns the element that shows a failure, and functions to ask now, to ask unless it is already asking, and to stop.
+// returns the element that shows a failure, and functions to ask now, to ask unless it is busy or resting, and to stop.
 export function poll(every, load, show) {
   const fault = el('p', { role: 'alert', class: 'fault banner' });
   let timer = null;
@@ -32,6 +32,7 @@ export function poll(every, load, show) {
   queueMicrotask(now);
   return {
     fault,
+    setInterval(ms) { every = ms; },
     now,
     soon() { if (performance.now() > restUntil) now(); },
     close() {
