@@ -99,8 +99,8 @@ func followerCanServe(r *http.Request) bool {
 		p == "/auth/callback" { // it stores a sign-in link
 		return false
 	}
-	// Of the remaining reads, only access to a task's processes or files, and to secrets, needs the leader.
-	return !strings.HasPrefix(p, "/v1/") || !slices.Contains([]string{"attach", "exec", "forward", "files", "secrets"}, path.Base(p))
+	// Of the remaining reads, only access to a task's processes, files or GPU use, and to secrets, needs the leader.
+	return !strings.HasPrefix(p, "/v1/") || !slices.Contains([]string{"attach", "exec", "forward", "files", "use", "secrets"}, path.Base(p))
 }
 
 // seqWriter adds headerSeq to a response.

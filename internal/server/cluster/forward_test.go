@@ -50,7 +50,7 @@ func TestForward(t *testing.T) {
 	m.leaderURL.Store(&leader.URL)
 	status, body = ask("POST", "/v1/tasks")
 	expect("a write", status, body, http.StatusOK, "leader heard POST from http://me")
-	for _, path := range []string{"/v1/tasks/7/attach", "/v1/tasks/7/exec", "/v1/tasks/7/files", "/v1/leases", "/v1/leases/7"} {
+	for _, path := range []string{"/v1/tasks/7/attach", "/v1/tasks/7/exec", "/v1/tasks/7/files", "/v1/tasks/7/use", "/v1/leases", "/v1/leases/7"} {
 		status, body = ask("GET", path)
 		expect(path+", which only the leader knows", status, body, http.StatusOK, "leader heard GET")
 	}

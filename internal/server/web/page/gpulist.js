@@ -92,7 +92,8 @@ function taskLink({ task: id, name, slice }, overview) {
 function modelsLink(workers, gpu) {
   const engines = workers.flatMap((worker) => worker.engines.filter((engine) => runsOn(engine, worker.devices.indexOf(gpu.id))));
   const awake = engines.filter((engine) => engine.state === 'awake');
-  const text = awake.map((engine) => engine.model).filter(Boolean).join(', ') || `${awake.length || 'none'} awake`;
+  const names = awake.map((engine) => engine.model).filter(Boolean).join(', ') || `${awake.length || 'none'} awake`;
+  const text = workers.length > 1 ? `${workers.length} slices hold ${names}` : names;
   return link('/models', { class: 'clip', title: text, 'data-key': `models${gpu.gpu}` }, text);
 }
 

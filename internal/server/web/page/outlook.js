@@ -50,6 +50,6 @@ export function ownTasksCard(own) {
   const lately = own.ended.rows.filter((row) => Date.now() - Date.parse(row.task.ended) < 86400000).slice(0, 2);
   const rows = [...own.running.rows, ...own.queued.rows, ...lately];
   return rows.length > 0 && card('Your tasks', el('ul', { class: 'brief own' }, rows.map((row) =>
-    el('li', null, rowLink(row), badge(row.task.ended && row.count > 1 ? 'ended' : row.task.state)))),
+    el('li', null, rowLink(row), badge(row.task.ended && row.count > 1 ? 'ended' : row.task.held && !row.task.ended ? 'held' : row.task.state)))),
   own.running.more + own.queued.more > 0 && el('p', null, link(address('/tasks', { tenant: rows[0].task.tenant }), null, 'Show all')));
 }

@@ -19,6 +19,7 @@ export function modelSaving(report) {
     { key: 'static_gpu_hours', name: 'static packing', style: 'needed' },
     { key: 'dedicated_gpu_hours', name: 'dedicated GPUs', style: 'would' },
   ]), el('p', { class: 'dim' }, 'Good requests: ', goodShare(report.good, report.judged), '. A model counts from its first answer until a day after its last. ',
+    'The hours with gpupool are sampled, count a slice by its memory, and include GPUs kept empty for models. ',
     'Static packing keeps all such models awake, on as few GPUs as their memory allows.'));
 }
 

@@ -46,14 +46,22 @@ function submitForm(store) {
     fault.textContent = '';
     try {
       const task = await call('/v1/tasks', { method: 'POST', body: specOf(form, store.self.home), headers: { 'Idempotency-Key': key } });
-      store.draft = { dir: form.elements.dir.value }; // The next task is likely to be of the same project.
+      keepDraft(); // The next task is often this one with a correction.
       go(task.array ? `/tasks?array=${task.array}` : `/tasks/${task.id}`);
     } catch (error) {
-      fault.textContent = error.message + (error.retryAfter ? ` Try again in ${error.retryAfter} s.` : '');
+      fault.textContent = inFormTerms(error.message, form) + (error.retryAfter ? ` Try again in ${error.retryAfter} s.` : '');
       fault.focus();
     }
   }
   return form;
+}
+
+// inFormTerms replaces the API's names of fields in an error by their labels.
+function inFormTerms(message, form) {
+  return message.replace(/\bbody\.(\w+)/g, (text, name) => {
+    const label = form.elements[name]?.labels[0];
+    return label ? `${label.firstChild.textContent}:` : text;
+  });
 }
 
 function mainFields({ self, pools, tenants }) {

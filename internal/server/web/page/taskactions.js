@@ -17,7 +17,7 @@ const actions = [
   { name: 'wake', text: 'Wake', when: (task) => task.state === 'parked' },
   { name: 'resize', text: 'Resize', when: runsProgram, warning: 'It is resized in place if possible, and otherwise restarted, if it allows that.' },
   { name: 'preempt', text: 'Requeue', when: (task) => task.state === 'running', warning: 'The task is stopped and queued again. Work since its last checkpoint is lost.' },
-  { name: 'rerun', text: 'Rerun', when: (task) => ['failed', 'expired'].includes(task.state) && task.command && !task.rerun_as },
+  { name: 'rerun', text: 'Rerun', when: (task) => hasEnded(task) && task.command && !task.rerun_as },
   { name: 'cancel', text: 'Stop', when: (task) => !hasEnded(task), warning: `The task is cancelled for good. ${stopping}` },
 ];
 
@@ -40,7 +40,7 @@ function button({ name, text, warning, array }, task, refusal, done) {
   async function act() {
     const size = name === 'resize' ? el('input', { required: true, autocomplete: 'off', placeholder: '4, 0.5 or auto' }) : null;
     const content = [el('p', null, warning), size && field('GPUs per member', size)];
-    const title = `${text} ${subject} ${array ? task.array : task.id}?`;
+    const title = `${text} ${subject} ${array ? task.array : task.id}${task.name ? ` (${task.name.slice(0, 60)})` : ''}?`;
     if (warning && !await sure(title, content, `${text} the ${subject}`, { danger: cancels })) return;
     refusal.textContent = '';
     try {

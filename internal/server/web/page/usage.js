@@ -44,12 +44,12 @@ function legend(entries) { return el('ul', { class: 'legend' }, Object.entries(e
 
 function hoursCard(title, name, cell, rows) {
   const sorted = [...rows].sort((a, b) => b.held_gpu_hours - a.held_gpu_hours);
-  const most = sorted[0]?.held_gpu_hours;
+  const total = rows.reduce((sum, row) => sum + row.held_gpu_hours, 0);
   return el('section', { class: 'card flush' }, el('div', { class: 'row cardhead' }, el('h2', null, title), legend({ held: 'allocated', idle: 'of which idle' })),
     table(title, [
       { name, cell },
       { name: 'Share', class: 'wide', cell: (row) => bar([
-        { share: (row.held_gpu_hours - row.held_idle_gpu_hours) / most, class: 'held' }, { share: row.held_idle_gpu_hours / most, class: 'idle' }]) },
+        { share: (row.held_gpu_hours - row.held_idle_gpu_hours) / total, class: 'held' }, { share: row.held_idle_gpu_hours / total, class: 'idle' }]) },
       { name: 'GPU hours', class: 'n', cell: (row) => hours(row.held_gpu_hours) },
       { name: 'Idle', class: 'n', cell: idleShare },
       { name: 'Mean wait', class: 'n', cell: meanWait },
@@ -74,12 +74,13 @@ function sumByKey(items) {
 
 function tokensCard(items, self) {
   const rows = sumByKey(items);
+  const total = rows.reduce((sum, row) => sum + tokensOf(row), 0);
   return el('section', { class: 'card flush' },
     el('div', { class: 'row cardhead' }, el('h2', null, 'Tokens by key ', el('small', null, 'all time')), legend({ asleep: 'in', held: 'out' })),
     table('Tokens by key', [
       { name: 'Key', cell: (row) => el('span', { title: row.key }, row.key_name || row.key || 'before keys were counted') },
       { name: 'Share', class: 'wide', cell: (row) => bar([
-        { share: row.prompt_tokens / tokensOf(rows[0]), class: 'asleep' }, { share: row.completion_tokens / tokensOf(rows[0]), class: 'held' }]) },
+        { share: row.prompt_tokens / total, class: 'asleep' }, { share: row.completion_tokens / total, class: 'held' }]) },
       { name: 'Tenant', class: 'n', cell: (row) => (row.tenant ? tenantName(row.tenant, self) : '–') },
       ...Object.entries(counters).map(([counter, name]) => ({ name, class: 'n', cell: (row) => num(row[counter]) })),
     ], rows, 'No model has been called yet.'));
