@@ -54,7 +54,7 @@ func (o *siteOpener) open(ctx context.Context) (server.Site, error) {
 
 func (o *siteOpener) close() {
 	if o.hook != nil {
-		o.hook.Close() //nolint:errcheck // The server is exiting.
+		o.hook.Close()
 	}
 	if o.driver != nil {
 		o.driver.Close() //nolint:errcheck // The server is exiting.

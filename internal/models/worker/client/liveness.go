@@ -117,6 +117,7 @@ func (w *watchedConn) Read(b []byte) (int, error) {
 	return n, err
 }
 
+// Close implements net.Conn.
 func (w *watchedConn) Close() error {
 	w.forget()
 	return w.Conn.Close()
