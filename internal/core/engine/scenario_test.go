@@ -647,6 +647,8 @@ func taskOption(s *work.Spec, key, v string, now work.Time) (err error) {
 		s.Signal = v
 	case "hosts":
 		s.Request.Hosts = strings.Split(v, ",")
+	case "avoid":
+		s.AvoidHosts = strings.Split(v, ",")
 	case "node-set":
 		s.Request.NodeSet = v
 	case "quota":

@@ -20,6 +20,13 @@ func TestMinimumCopiesPreferDifferentHosts(t *testing.T) {
 	unittest.Contains(t, "log", w.play(t, "models a min=2 copies=2; wait for=1s"), "start a on 3")
 }
 
+func TestScaleDownKeepsMinimumCopiesOnTwoHosts(t *testing.T) {
+	w := playing(t, "a gpu=10 pauses min=2 copies=2; b gpu=10 pauses",
+		"worker 1 host=x awake=a; worker 3 host=y awake=a; worker 2 host=x awake=b; ask b 1; over 1")
+	log := w.play(t, "wait for=30m")
+	unittest.Equal(t, log, strings.Contains(log, "release 2") && !strings.Contains(log, "stop a"), true)
+}
+
 func TestMinimumCopiesStayForAWideModel(t *testing.T) {
 	w := playing(t, "a min=2 copies=2 guest=two; wide class=two milli=2000 gpu=70", "worker 1; worker 2 then=1m")
 	log := w.play(t, "ask wide 1; blocked class=two then=6m")

@@ -66,3 +66,19 @@ func TestRelay(t *testing.T) {
 		}
 	}
 }
+
+func TestPingNeedsTheRelayItself(t *testing.T) {
+	relay, meshProxy := listen(t), listen(t)
+	go Serve(relay, Hash("secret"), io.Discard, new(runner.Channel))
+	go func() {
+		if conn, err := meshProxy.Accept(); err == nil {
+			_ = conn.Close()
+		}
+	}()
+	if err := Ping(t.Context(), relay.Addr().String()); err != nil {
+		t.Errorf("a running relay: %v", err)
+	}
+	if Ping(t.Context(), meshProxy.Addr().String()) == nil {
+		t.Error("a proxy that accepts for a pod that is gone counts as an answer")
+	}
+}
