@@ -44,10 +44,12 @@ fi
 # Short tests wait about as long as they compute: two packages at once leave two cores idle.
 atonce=
 if [[ -n $short && $(nproc 2>/dev/null || echo 4) -lt 4 ]]; then atonce=-p=4; fi
+toolexec=
+if [[ -n $short ]]; then toolexec="\"$PWD/scripts/link-cache.sh\" \"$PWD/bin/test/linked\""; fi
 skip=${GPUPOOL_TEST_SKIP:-}
 skip_others=$skip
 if [[ -n ${GPUPOOL_TEST_PASSED:-} ]]; then skip_others="${skip:+$skip|}^($GPUPOOL_TEST_PASSED)\$"; fi
-export short atonce race watched others simulations skip skip_others
+export short atonce toolexec race watched others simulations skip skip_others
 
 # All suites share one binary. A suite that runs alone builds it itself, in the same way (test/harness).
 if grep -qE '/(test/e2e/|cmd/gpupool$)' <<<"$packages"; then
@@ -68,7 +70,7 @@ go tool -modfile=tools/go.mod gotestsum --format pkgname --format-hide-empty-pkg
   later=$(mktemp)
   [[ -z $simulations ]] || nice -n 19 go test -json -count 1 -vet=off -timeout 80m -skip "$skip_others" $simulations >"$later" &
   [[ -z $watched ]] || go test -json -count 1 -vet=off -timeout 30m -skip "$skip" $race $watched || code=1
-  [[ -z $others ]] || go test -json -count 1 -vet=off -timeout 60m -parallel 4 -skip "$skip_others" $short $atonce $others || code=1
+  [[ -z $others ]] || go test -json -count 1 -vet=off -timeout 60m -parallel 4 -skip "$skip_others" -toolexec "$toolexec" $short $atonce $others || code=1
   wait $! || code=1
   cat "$later" && rm -f "${later:?}"
   exit $code' || code=$?
