@@ -77,5 +77,5 @@ export function isMilestone(event) {
 export function historyCard(events) {
   const shown = events.filter((event) => isMilestone(event) && event.kind !== 'task.use').slice(-100);
   return shown.length > 0 && card('History', el('ol', { class: 'told' }, shown.map((event) =>
-    el('li', null, el('time', { datetime: event.at }, clock(event.at, true)), el('span', null, event.text)))));
+    el('li', null, el('time', { datetime: event.at }, clock(event.at, true)), el('span', null, event.text.replace(/^is (?=failed|succeeded|expired)/, 'has '))))));
 }

@@ -63,7 +63,7 @@ function noTasks(narrowed, state, others, self) {
 
 function section(name, list, store, showMore) {
   const columns = [
-    { name: 'Task', cell: rowLink },
+    { name: 'Task', cell: (row) => [rowLink(row), rerunLinks(row)] },
     { name: name === 'Queued' ? 'Position' : 'State', cell: stateCell },
     { name: 'Tenant', cell: ({ task }) => tenantName(task.tenant, store.self) },
     { name: 'Request', cell: ({ task }) => [requestText(task), store.pools.length > 1 && el('small', null, ` in ${task.pool}`)] },
@@ -73,6 +73,12 @@ function section(name, list, store, showMore) {
     el('div', { class: 'row cardhead' }, el('h2', null, name, ' ', el('small', null, num(list.tasks)))), table(`${name} tasks`, columns, list.rows),
     list.more > 0 && el('p', { class: 'cardfoot dim' }, `${count(list.more, 'more row')}. `,
       showMore ? el('button', { class: 'link', 'data-key': `more${name}`, onclick: showMore }, 'Show more') : 'Search or filter to find them.'));
+}
+
+// rerunLinks connects a sweep to the one that reruns its failed tasks, which has a number of its own.
+function rerunLinks({ task, count: folded }) {
+  return folded === 1 && [['rerun of', task.rerun_of], ['rerun as', task.rerun_as]].filter(([, id]) => id)
+    .map(([text, id]) => el('div', null, el('small', null, link(`/tasks/${id}`, null, `${text} #${id}`))));
 }
 
 const reason = ({ task }) => el('span', { class: 'dim twolines', title: task.reason.message }, task.reason.message);
