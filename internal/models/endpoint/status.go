@@ -3,6 +3,7 @@ package endpoint
 import (
 	"cmp"
 	"slices"
+	"strings"
 
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/models/engine"
@@ -48,7 +49,9 @@ func (e *Endpoint) withState(m *Model, s apitype.Model) apitype.Model {
 	s.Loading = e.loading[m.Name]
 	s.Unloading = e.Scheduler.Retiring(m.Name)
 	s.Cache = e.cacheOf(m.Name)
-	if pending, failure := e.Scheduler.Rollout(m.Name); pending {
+	if pending, failure := e.Scheduler.Rollout(m.Name); pending && e.Scheduler.OnlyEvacuates(m.Name) {
+		s.Reason = strings.TrimSuffix("moving off a cordoned GPU: "+cmp.Or(failure, e.Scheduler.RolloutWaits(m.Name)), ": ")
+	} else if pending {
 		s.Revision = &apitype.ModelRevision{State: "rolling_out", Failure: failure, Waits: e.Scheduler.RolloutWaits(m.Name)}
 	}
 

@@ -6,6 +6,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 	"github.com/gpupool/gpupool/internal/site/unittest"
 )
 
@@ -38,5 +39,21 @@ func TestCordonedWorkerServesUntilItHasASuccessor(t *testing.T) {
 		tasks, _ := f.pool.Tasks()
 		unittest.Equal(t, "workers", len(tasks), 2)
 		unittest.Equal(t, "engine", outcome(f.request("m")), "http://127.0.0.1:1")
+	})
+}
+
+func TestDrainIsNotShownAsANewRevision(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFixture(t, testModel("m"))
+		f.serveOne()
+		f.runInLoopAndWait(func() { f.pool.tasks[0].Cordoned = true; f.syncWorkers() })
+		time.Sleep(15 * time.Second)
+		f.runInLoopAndWait(func() {
+			f.workers[2].applyReport(protocol.Report{ProtocolVersion: protocol.Version, GPUMiB: 80000, HostMiB: 1 << 20, HostFreeMiB: 1 << 16})
+		})
+		time.Sleep(15 * time.Second)
+		s := f.status("m")
+		unittest.Equal(t, "it has a revision", s.Revision != nil, false)
+		unittest.Contains(t, "reason", s.Reason, "moving off")
 	})
 }

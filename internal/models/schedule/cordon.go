@@ -24,3 +24,11 @@ func (s *Scheduler) evacuate(w *worker) {
 		s.retireWorker(w, because(Moved, "its worker is being emptied"))
 	}
 }
+
+// OnlyEvacuates reports whether a model's pending rollout changes nothing but its GPUs, which are cordoned.
+func (s *Scheduler) OnlyEvacuates(name string) bool {
+	m := s.models[name]
+	isChanged := func(e *engine) bool { return e.model != m || !e.worker.Cordoned || e.worker.Obsolete }
+	return m != nil && !m.OnTrial && (m.standby == nil || !isChanged(m.standby)) &&
+		!m.hasEngine(func(e *engine) bool { return e.outdated() && isChanged(e) })
+}
