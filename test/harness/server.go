@@ -57,7 +57,7 @@ func (s *Server) Start() {
 	cmd := exec.Command(args[0], append(args[1:], s.Flags...)...)
 	cmd.Stdout = &s.Log
 	cmd.Stderr = &s.Log
-	cmd.Env = append(os.Environ(), s.Env...)
+	cmd.Env = append(append(os.Environ(), "GOGC="), s.Env...) // The scripts raise it, which would multiply the server's memory.
 	Must(s.T, cmd.Start())
 	s.Cmd = cmd
 }

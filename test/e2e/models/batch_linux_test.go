@@ -6,6 +6,7 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 
@@ -28,8 +29,15 @@ func TestBatchBesidePeople(t *testing.T) {
 	var batch, people sync.WaitGroup
 	var done atomic.Bool
 	var chats, good atomic.Int64
+	// A key may have a fifth of the open-file limit. The server still counts a request just after its answer.
+	var files syscall.Rlimit
+	harness.Must(t, syscall.Getrlimit(syscall.RLIMIT_NOFILE, &files))
+	open := make(chan struct{}, min(uint64(size), files.Cur/5-2*slots))
+	t.Logf("%d requests at once, under a limit of %d open files", cap(open), files.Cur)
 	for range size {
 		batch.Go(func() {
+			open <- struct{}{}
+			defer func() { <-open }()
 			if err := script.chat(s.ctx, "m", "m"); err != nil {
 				t.Error(err)
 			}
