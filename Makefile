@@ -91,7 +91,7 @@ check-headline: setup ## compare model serving with its simulation (30 min on an
 	@GPUPOOL_TARGET=check-headline go test -count 1 -timeout 1h -v -run '^TestHeadline' ./test/e2e/models
 
 .PHONY: check-endpoint
-check-endpoint: setup-tests ## compare the endpoint with nginx 100 times, and send a batch of 5,000 (15 min, as root)
+check-endpoint: setup-tests ## compare the endpoint with nginx 100 times, and send a batch of 5,000 (35 min, as root)
 	@GPUPOOL_TARGET=check-endpoint go test -count 1 -timeout 1h -parallel 4 -v -run '^TestSameAsNginx|^TestBatchBesidePeople$$|^TestThousandModels$$' ./test/e2e/models
 
 .PHONY: chaos-kubernetes
