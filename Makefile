@@ -87,8 +87,8 @@ test-operators: setup-kubernetes ## test with real job operators, Karpenter and 
 	@GPUPOOL_TARGET=test-operators go test -count 1 -timeout 60m -parallel 4 -v -run '^TestUpstream' ./test/e2e/kubernetes
 
 .PHONY: check-headline
-check-headline: setup ## compare model serving with its simulation (30 min on an idle machine)
-	@GPUPOOL_TARGET=check-headline go test -count 1 -timeout 1h -v -run '^TestHeadline' ./test/e2e/models
+check-headline: setup ## compare model serving with its simulation (50 min on an idle machine)
+	@GPUPOOL_TARGET=check-headline go test -count 1 -timeout 2h -v -run '^TestHeadline' ./test/e2e/models
 
 .PHONY: check-endpoint
 check-endpoint: setup-tests ## compare the endpoint with nginx 100 times, and send a batch of 5,000 (35 min, as root)
@@ -108,7 +108,7 @@ test-slurm-nodes: setup-kubernetes setup-lightning ## test sbatch, torchrun and 
 	@GPUPOOL_TARGET=test-slurm-nodes go test -count 1 -timeout 40m -v -run '^TestSlurmOnTwoServers$$' ./test/e2e/kubernetes
 
 .PHONY: test-server
-test-server: setup ## test the .deb on Debian 12 and 13 under QEMU, with reboots (root, two idle cores)
+test-server: setup ## test the .deb on Debian 12 and 13 under QEMU, with reboots (root, two idle cores, 50 min)
 	@./scripts/test-server.sh
 
 .PHONY: test-login
