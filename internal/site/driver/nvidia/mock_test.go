@@ -64,6 +64,7 @@ func (m *mock) clearFaults() {
 
 func (m *mock) options(host string) Options {
 	o := options(m.t, host)
+	o.Timeout = waitTimeout // The mock reads the environment of every process, which a busy machine has many of.
 	o.Helper, o.Env = []string{os.Args[0], "__nvml", m.lib}, []string{"MOCK_NVML_STATE=" + filepath.Join(m.dir, "state")}
 	return o
 }
