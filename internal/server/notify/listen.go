@@ -41,6 +41,10 @@ func inherited(want *net.TCPAddr) (found net.Listener) {
 		}
 		_ = file.Close() // FileListener has made a copy, which tasks do not inherit.
 	}
+	// Podman believes LISTEN_FDS whatever LISTEN_PID says, and would close that many of its own files.
+	for _, name := range []string{"LISTEN_FDS", "LISTEN_PID", "LISTEN_FDNAMES"} {
+		_ = os.Unsetenv(name)
+	}
 	return found
 }
 

@@ -32,3 +32,16 @@ func TestStoredSocketOutlivesItsListener(t *testing.T) {
 	}
 	_ = conn.Close()
 }
+
+func TestChildrenAreNotToldOfPassedSockets(t *testing.T) {
+	t.Setenv("LISTEN_FDS", "1")
+	t.Setenv("LISTEN_PID", "0")
+	l, err := ListenUnstored(t.Context(), "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer l.Close()
+	if count := os.Getenv("LISTEN_FDS"); count != "" {
+		t.Errorf("they inherit LISTEN_FDS=%s", count)
+	}
+}
