@@ -32,7 +32,7 @@ type Pool interface {
 	// closed when that may have changed.
 	Tasks() (all []Task, changed <-chan struct{})
 	// Submit requests another worker.
-	Submit(ctx context.Context, c Class) error
+	Submit(ctx context.Context, s Submission) error
 	// Cancel stops a worker, allowing it its grace period.
 	Cancel(ctx context.Context, id work.TaskID) error
 	// ExpectedStart returns when a queued worker is expected to start; 0 means unknown.

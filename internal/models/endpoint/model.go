@@ -101,22 +101,19 @@ type Class struct {
 	AnyUser  bool          `json:"any_user,omitempty"` // the worker is root, and runs each engine as its own user
 	Template string        `json:"template,omitempty"` // a digest of the pod template
 
-	// Secrets is set only when submitting a worker, and is not part of the class's identity; see
-	// Endpoint.workerSecrets.
-	Secrets []string `json:"-"`
-	// MinGPUMiB is also set only then. It is the smallest part of a GPU on which each of its models can run.
-	MinGPUMiB int64 `json:"-"`
-	// BesideMiB is also set only then; see work.Request.
-	BesideMiB int64 `json:"-"`
-	// NewHostGPUMiB is also set only then; see work.Spec.
-	NewHostGPUMiB int64 `json:"-"`
-	// PreferHosts is also set only then. These have the files of a model that waits for it.
-	PreferHosts []string `json:"-"`
-	AvoidHosts  []string `json:"-"` // see work.Spec
-	// HostMiB is also set only when submitting a worker. It is the host memory per GPU that its models can use.
-	HostMiB int64 `json:"-"`
-
 	cachedString string // String's result, cached by Model.Finalize
+}
+
+// Submission asks for one worker of a class. Its other fields are not part of the class's identity.
+type Submission struct {
+	Class
+	Secrets       []string // see Endpoint.workerSecrets
+	MinGPUMiB     int64    // the smallest part of a GPU on which each of its models can run
+	BesideMiB     int64    // see work.Request
+	NewHostGPUMiB int64    // see work.Spec
+	PreferHosts   []string // these have the files of a model that waits for it
+	AvoidHosts    []string // see work.Spec
+	HostMiB       int64    // the host memory per GPU that its models can use
 }
 
 // String returns the class as JSON, which serves as its name and map key.

@@ -49,8 +49,7 @@ func (p controlledPool) Submit(class string) {
 		go p.runInLoop(func() { p.control.Submitted(p.now(), class, nil) })
 		return
 	}
-	next := m.Class
-	next.Secrets = p.workerSecrets(next)
+	next := Submission{Class: m.Class, Secrets: p.workerSecrets(m.Class)}
 	next.PreferHosts, next.NewHostGPUMiB = m.FilesOn, p.newHostGPUMiB(class)
 	next.AvoidHosts = append(p.hostsOfMissingWorkers(), p.soleHost(class)...)
 	for _, t := range p.tickets { // map order is irrelevant: any will do

@@ -25,7 +25,7 @@ type fullPool struct{ until work.Time }
 func (fullPool) Tasks() ([]Task, <-chan struct{}) {
 	return []Task{{ID: runner.ID{Task: 1}, Class: Class{}.String()}}, nil
 }
-func (fullPool) Submit(context.Context, Class) error       { return nil }
+func (fullPool) Submit(context.Context, Submission) error  { return nil }
 func (fullPool) Cancel(context.Context, work.TaskID) error { return nil }
 func (f fullPool) ExpectedStart(work.TaskID) work.Time     { return f.until }
 
@@ -64,7 +64,7 @@ type scriptedPool struct {
 	tasks       []Task
 	submissions int // for how many workers
 	changed     chan struct{}
-	last        Class
+	last        Submission
 	onSubmit    func(*Task) error
 }
 
@@ -74,7 +74,7 @@ func (c *scriptedPool) Tasks() ([]Task, <-chan struct{}) {
 	return slices.Clone(c.tasks), c.changed
 }
 
-func (c *scriptedPool) Submit(_ context.Context, class Class) error {
+func (c *scriptedPool) Submit(_ context.Context, class Submission) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.submissions++

@@ -76,13 +76,16 @@ func (c *Container) commonOptions(k Kind, env []string, s Setup) []string {
 	if worker := program.Getenv(env, proc.WorkerVariable); worker != "" {
 		options = append(options, "--label", proc.WorkerVariable+"="+worker, "--tmpfs", proc.WorkerMount+worker)
 	}
+	// One option must publish the assigned port. If none of the user's does, the first fixed one is made to.
+	publishesPort := slices.ContainsFunc(c.run.options, func(o flag) bool { return slices.ContainsFunc(o.values, mentionsPort) })
 	for _, o := range c.run.options {
 		text := o.name + " " + first(o.values)
 		if outlivingOption().MatchString(text) || gpuOption().MatchString(text) || k.IsKnown() && assignedOption().MatchString(text) {
 			continue
 		}
-		if o.matches("-p", "--publish") && !strings.Contains(fmt.Sprint(c.run.options, options), "PORT") { // as in -p 8000:8000
+		if o.matches("-p", "--publish") && !publishesPort { // as in -p 8000:8000
 			o.values = []string{"127.0.0.1:$PORT:" + text[strings.LastIndexAny(text, ": ")+1:]}
+			publishesPort = true
 		}
 		options = append(append(options, o.name), o.values...)
 	}
@@ -109,6 +112,8 @@ func (c *Container) commonOptions(k Kind, env []string, s Setup) []string {
 	}
 	return append(options, "-e", "NVIDIA_VISIBLE_DEVICES="+gpus)
 }
+
+func mentionsPort(word string) bool { return strings.Contains(word, "PORT") }
 
 // storageOptions gives a known engine its files, shared memory, and caches that outlive the container.
 func (c *Container) storageOptions(inner Command, home string) (options []string) {

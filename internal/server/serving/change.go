@@ -5,21 +5,20 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
-	"maps"
 	"slices"
 	"strconv"
-	"strings"
 
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/models/catalog"
 )
 
 // Put adds a model, or replaces its definition. caller is nil unless it is a user of this machine.
 func (s *Serving) Put(ctx context.Context, spec apitype.ModelSpec, caller *work.User) error {
-	return s.change(ctx, spec.Name, causeAdd, func(old *storedModel) (storedModel, error) {
+	return s.change(ctx, spec.Name, catalog.CauseAdd, func(old *catalog.Model) (catalog.Model, error) {
 		user, err := s.Machine.resolveUser(spec.User, caller)
 		def := newStored(spec, user, old)
-		def.expirePrepared()
+		def.ExpirePrepared()
 		if old != nil && spec.Tenants == nil { // Forgetting a flag must not open the model to everyone.
 			def.Tenants = old.Tenants
 		}
@@ -29,14 +28,14 @@ func (s *Serving) Put(ctx context.Context, spec apitype.ModelSpec, caller *work.
 		if err != nil {
 			return def, err
 		}
-		return s.admit(ctx, old, def, causeAdd)
+		return s.admit(ctx, old, def, catalog.CauseAdd)
 	})
 }
 
 // Check returns the error that Put would, and changes nothing.
 func (s *Serving) Check(ctx context.Context, spec apitype.ModelSpec, caller *work.User) error {
-	all := s.storedModels()
-	if old := findByName(all, spec.Name); old != nil && old.FromConfig {
+	all := s.store.all()
+	if old := catalog.Find(all, spec.Name); old != nil && old.FromConfig {
 		return configuredError(spec.Name)
 	}
 	user, err := s.Machine.resolveUser(spec.User, caller)
@@ -47,7 +46,7 @@ func (s *Serving) Check(ctx context.Context, spec apitype.ModelSpec, caller *wor
 	if err := s.derive(ctx, &def); err != nil {
 		return err
 	}
-	return s.check(ctx, all, affectedBy(all, def), spec.Name)
+	return s.resolver.check(ctx, all, affectedBy(all, def), spec.Name)
 }
 
 // Update changes some fields of a model, starting from its last revision that has not failed. Its Unix user stays unless
@@ -56,25 +55,25 @@ func (s *Serving) Update(ctx context.Context, name string, u apitype.ModelUpdate
 	names := func(fields ...string) bool {
 		return slices.ContainsFunc(fields, func(field string) bool { return slices.Contains(u.Fields, field) })
 	}
-	return s.change(ctx, name, causeSet, func(old *storedModel) (def storedModel, err error) {
-		if !slices.ContainsFunc(u.Fields, isRevised) {
+	return s.change(ctx, name, catalog.CauseSet, func(old *catalog.Model) (def catalog.Model, err error) {
+		if !slices.ContainsFunc(u.Fields, catalog.IsRevised) {
 			def = *old
 			def.ModelSpec, err = u.Apply(old.ModelSpec)
 			return def, err
 		}
-		base := old.at(old.History.Base())
-		if def, err = base.updated(u); err != nil {
+		base := old.At(old.History.Base())
+		if def, err = base.Updated(u); err != nil {
 			return def, err
 		}
 		changed := base.Diff(def.ModelSpec)
-		changesProgram := slices.ContainsFunc(changed, affectsProgram) || names("command", "source", "adapter") // Its files may be new.
+		changesProgram := slices.ContainsFunc(changed, catalog.AffectsProgram) || names("command", "source", "adapter") // Its files may be new.
 		if names("user") {
 			def.User, err = s.Machine.resolveUser(def.ModelSpec.User, caller)
 		} else if changesProgram {
 			err = s.checkActsAs(def.User, caller)
 		}
 		if err != nil || !changesProgram && !names("user", "gpus", "pool") {
-			def, _ = revise(old, def, causeSet)
+			def, _ = catalog.Revise(now(), old, def, catalog.CauseSet)
 			return def, err
 		}
 		if changesProgram {
@@ -83,27 +82,11 @@ func (s *Serving) Update(ctx context.Context, name string, u apitype.ModelUpdate
 		if err := s.derive(ctx, &def); err != nil {
 			return def, err
 		}
-		if !names("command", "source", "user", "dir", "image") && base.editedTexts(def.Stamps) != nil { // Nobody has asked for those edits.
-			def.captured = base.captured
+		if !names("command", "source", "user", "dir", "image") && base.EditedTexts(def.Stamps) != nil { // Nobody has asked for those edits.
+			def.Captured = base.Captured
 		}
-		return s.admit(ctx, old, def, causeSet)
+		return s.admit(ctx, old, def, catalog.CauseSet)
 	})
-}
-
-// updated returns a candidate with some fields changed.
-func (def *storedModel) updated(u apitype.ModelUpdate) (next storedModel, err error) {
-	next = *def
-	next.Files = ""
-	switch {
-	case slices.Contains(u.Fields, "source"):
-		next.SourcePath = ""
-		next.expirePrepared()
-	case slices.Contains(u.Fields, "command") && len(u.Spec.Command) > 0 && !strings.HasPrefix(u.Spec.Command[0], "-"):
-		next.ModelSpec = *def.shownSpec()
-		next.Source = "" // A whole command replaces a source.
-	}
-	next.ModelSpec, err = u.Apply(next.ModelSpec)
-	return next, err
 }
 
 // checkActsAs keeps an operator from choosing what runs as another Unix user.
@@ -116,68 +99,68 @@ func (s *Serving) checkActsAs(user, caller *work.User) (err error) {
 
 // Undo makes an earlier revision the latest; see revision.History.Undo. allow may refuse its definition.
 func (s *Serving) Undo(ctx context.Context, name string, number int, caller *work.User, allow func(apitype.ModelSpec) error) error {
-	return s.change(ctx, name, causeUndo, func(old *storedModel) (storedModel, error) {
+	return s.change(ctx, name, catalog.CauseUndo, func(old *catalog.Model) (catalog.Model, error) {
 		target, err := old.History.Undo(number)
 		if err != nil {
 			return *old, err
 		}
-		def, number := old.at(target), target.Latest().Number
+		def, number := old.At(target), target.Latest().Number
 		if err := cmp.Or(allow(def.ModelSpec), s.checkActsAs(def.User, caller)); err != nil {
 			return def, err
 		}
-		isServed := number == old.served().History.Latest().Number
-		if err := def.checkRestorable(ctx, isServed, s.endpoint.WorkerIgnoringTexts(name)); err != nil {
+		isServed := number == old.Served().History.Latest().Number
+		if err := checkRestorable(ctx, def.Captured, isServed, s.endpoint.WorkerIgnoringTexts(name)); err != nil {
 			return def, work.Conflictf("model %s cannot return to revision %d: %s", name, number, err)
 		}
 		if def.Revision != "" && def.Base == "" {
 			def.Revision = rand.Text()
 		}
-		return s.admit(ctx, old, def, causeUndo+strconv.Itoa(number))
+		return s.admit(ctx, old, def, catalog.CauseUndo+strconv.Itoa(number))
 	})
 }
 
 // Restart replaces a model's engines. It reads the model's files again, and forgets what was learned about it.
 func (s *Serving) Restart(ctx context.Context, name string) error {
-	return s.change(ctx, name, causeRestart, func(old *storedModel) (storedModel, error) {
-		def := old.at(old.History.Base())
+	return s.change(ctx, name, catalog.CauseRestart, func(old *catalog.Model) (catalog.Model, error) {
+		def := old.At(old.History.Base())
 		def.Revision, def.ReadsWrappers, def.Files, def.Learned = rand.Text(), true, rand.Text(), nil
 		if err := s.derive(ctx, &def); err != nil {
 			return def, err
 		}
-		return s.admit(ctx, old, def, causeRestart)
+		return s.admit(ctx, old, def, catalog.CauseRestart)
 	})
 }
 
 // derive reads a candidate's files, and chooses the command for a source that needs no download.
-func (s *Serving) derive(ctx context.Context, def *storedModel) error {
+func (s *Serving) derive(ctx context.Context, def *catalog.Model) error {
 	if err := def.CheckForm(); err != nil {
 		return invalidModel(def.Name, err)
 	}
-	def.captured = captured{}
-	if def.SourcePath != "" && (def.lacksCommand() || def.Prepared.Expired) {
+	def.Captured = catalog.Captured{}
+	if def.SourcePath != "" && (def.LacksCommand() || def.Prepared.Expired) {
 		ctx, cancel := context.WithTimeout(ctx, filesTimeout)
 		defer cancel()
-		p, err := s.prepare(ctx, *def, func(string) {})
+		p, err := s.preparer.prepare(ctx, *def, func(string) {})
 		if err != nil {
 			return invalidModel(def.Name, err)
 		}
 		def.Prepared = p
 	}
-	s.capture(ctx, def, filesTimeout/4)
+	s.resolver.capture(ctx, def, filesTimeout/4)
 	return nil
 }
 
 // admit checks a candidate, and returns the model with it. A failed revision that is given again gets another trial.
-func (s *Serving) admit(ctx context.Context, old *storedModel, def storedModel, cause string) (storedModel, error) {
+func (s *Serving) admit(ctx context.Context, old *catalog.Model, def catalog.Model, cause string) (catalog.Model, error) {
 	def.History = nil // The checks are for the candidate, not for a fallback.
-	all, _ := releaseAliases(s.storedModels(), def, cause)
-	if err := s.check(ctx, all, affectedBy(all, def), def.Name); err != nil {
+	all, _ := catalog.ReleaseAliases(s.store.all(), def, cause)
+	if err := s.resolver.check(ctx, all, affectedBy(all, def), def.Name); err != nil {
 		return def, err
 	}
-	if m := s.propose(nil, affectedBy(all, def)).models[def.Name]; m != nil {
-		def.stampSnapshot(m)
+	if m := s.resolver.propose(nil, affectedBy(all, def)).models[def.Name]; m != nil {
+		stampSnapshot(&def.Captured, m)
 	}
-	next, isNew := revise(old, def, cause)
+	next, isNew := catalog.Revise(now(), old, def, cause)
 	if !isNew {
 		var failed bool
 		if next.History, failed = next.History.Retry(); failed || def.Base == "" { // An adapter is loaded again if this key changes.
@@ -192,14 +175,14 @@ func (s *Serving) admit(ctx context.Context, old *storedModel, def storedModel, 
 //
 // change also updates the inference endpoint, because the caller may send a request before Run has seen the new
 // version.
-func (s *Serving) change(ctx context.Context, name, cause string, next func(old *storedModel) (storedModel, error)) error {
+func (s *Serving) change(ctx context.Context, name, cause string, next func(old *catalog.Model) (catalog.Model, error)) error {
 	for {
 		s.storeOutcomes()
-		old := findByName(s.storedModels(), name)
+		old := catalog.Find(s.store.all(), name)
 		switch {
-		case old == nil && cause != causeAdd:
+		case old == nil && cause != catalog.CauseAdd:
 			return unknownModel(name)
-		case old != nil && old.FromConfig && cause != causeRestart:
+		case old != nil && old.FromConfig && cause != catalog.CauseRestart:
 			return configuredError(name)
 		}
 		def, err := next(old)
@@ -216,42 +199,40 @@ func (s *Serving) change(ctx context.Context, name, cause string, next func(old 
 // compareAndSave validates and saves a model, like a compare-and-swap: if old is no longer the stored version, it does
 // nothing and upToDate is false, so the caller must start over. If upToDate is true, err says whether the model was
 // saved.
-func (s *Serving) compareAndSave(ctx context.Context, old *storedModel, def storedModel, cause string) (upToDate bool, err error) {
-	s.changeMu.Lock()
-	defer s.changeMu.Unlock()
-	all, released := releaseAliases(s.storedModels(), def, cause)
-	latest := findByName(all, def.Name)
+func (s *Serving) compareAndSave(ctx context.Context, old *catalog.Model, def catalog.Model, cause string) (upToDate bool, err error) {
+	s.store.changeMu.Lock()
+	defer s.store.changeMu.Unlock()
+	all, released := catalog.ReleaseAliases(s.store.all(), def, cause)
+	latest := catalog.Find(all, def.Name)
 	addedOrRemoved := (latest == nil) != (old == nil)
-	if addedOrRemoved || latest != nil && !bytes.Equal(latest.raw, old.raw) {
+	if addedOrRemoved || latest != nil && !bytes.Equal(latest.Raw, old.Raw) {
 		return false, nil
 	}
-	if err := s.checkDefinition(s.propose(all, affectedBy(all, def)), def.Name, true /* withAdapters */); err != nil {
+	if err := s.resolver.checkDefinition(s.resolver.propose(all, affectedBy(all, def)), def.Name, true /* withAdapters */); err != nil {
 		return true, err
 	}
 	s.reread.Delete(def.Name) // Let onDownloaded read the files of the new version again.
 	// The model that gains an alias is saved first, so that the alias always names one.
-	for _, x := range append([]storedModel{def}, released...) {
-		if err := s.save(ctx, x); err != nil {
+	for _, x := range append([]catalog.Model{def}, released...) {
+		if err := s.store.save(ctx, x); err != nil {
 			return true, err
 		}
 	}
 	return true, nil
 }
 
-// releaseAliases returns the models as they are once def has taken its aliases from them, and those that this changes.
-// Only an update moves an alias: a model that is added with one is more likely a mistake.
-func releaseAliases(all []storedModel, def storedModel, cause string) (after, changed []storedModel) {
-	if cause != causeSet || len(def.Aliases) == 0 {
-		return all, nil
-	}
-	after = slices.Clone(all)
-	taken := func(alias string) bool { return slices.Contains(def.Aliases, alias) }
-	for i := range after {
-		if x := &after[i]; x.Name != def.Name && !x.FromConfig && slices.ContainsFunc(x.Aliases, taken) {
-			x.Aliases, x.Presets, x.raw = slices.DeleteFunc(slices.Clone(x.Aliases), taken), maps.Clone(x.Presets), nil
-			maps.DeleteFunc(x.Presets, func(alias string, _ map[string]any) bool { return taken(alias) })
-			changed = append(changed, *x)
+// Remove deletes a model. Its engines stop once their requests have finished.
+func (s *Serving) Remove(ctx context.Context, name string) error {
+	defer s.syncEndpoint()
+	s.store.changeMu.Lock()
+	defer s.store.changeMu.Unlock()
+	for _, def := range s.store.all() {
+		if def.Base == name {
+			return work.Conflictf("model %s is the base of adapter %s: remove that first", name, def.Name)
+		}
+		if def.Name == name && def.FromConfig {
+			return configuredError(name)
 		}
 	}
-	return after, changed
+	return s.store.deleteModel(ctx, name)
 }

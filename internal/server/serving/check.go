@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/models/catalog"
+	"github.com/gpupool/gpupool/internal/models/endpoint"
 )
 
 // filesTimeout limits the time to read and check a model's files when it is added.
@@ -16,14 +18,14 @@ const filesTimeout = 20 * time.Second
 // proposal is a set of model changes awaiting validation. models and unusable cover at least the changed models, their
 // base models and their LoRA adapters.
 type proposal struct {
-	all      []storedModel // for name conflicts; may hold the old version of a changed model
+	all      []catalog.Model // for name conflicts; may hold the old version of a changed model
 	models   map[string]*resolvedModel
 	unusable map[string]error
 }
 
 // propose resolves the affected models without storing them, so that they can be checked.
-func (s *Serving) propose(all, affected []storedModel) proposal {
-	models, unusable := s.resolveAll(affected)
+func (rs *resolver) propose(all, affected []catalog.Model) proposal {
+	models, unusable := rs.resolveAll(affected)
 	p := proposal{all, make(map[string]*resolvedModel, len(models)), unusable}
 	for _, d := range models {
 		p.models[d.Name] = d
@@ -32,9 +34,9 @@ func (s *Serving) propose(all, affected []storedModel) proposal {
 }
 
 // affectedBy returns a changed model, with its base or its adapters.
-func affectedBy(all []storedModel, def storedModel) []storedModel {
-	def.raw = nil // Without its stored encoding it misses the cache, and is resolved again.
-	affected := []storedModel{def}
+func affectedBy(all []catalog.Model, def catalog.Model) []catalog.Model {
+	def.Raw = nil // Without its stored encoding it misses the cache, and is resolved again.
+	affected := []catalog.Model{def}
 	for i := range all {
 		if x := &all[i]; x.Name != def.Name && (x.Name == def.Base || x.Base == def.Name) {
 			affected = append(affected, *x)
@@ -45,11 +47,11 @@ func affectedBy(all []storedModel, def storedModel) []storedModel {
 
 // check fails if one of the named models could never serve a request. It waits until their files, and those of their
 // adapters, have been read. affected holds these models with their bases and adapters, and all holds every model.
-func (s *Serving) check(ctx context.Context, all, affected []storedModel, names ...string) error {
+func (rs *resolver) check(ctx context.Context, all, affected []catalog.Model, names ...string) error {
 	ctx, cancel := context.WithTimeout(ctx, filesTimeout)
 	defer cancel()
 
-	p := s.propose(all, affected)
+	p := rs.propose(all, affected)
 	waited := false
 	for _, d := range p.models {
 		stillReadingFiles := errors.Is(d.files.err, errReading)
@@ -61,14 +63,14 @@ func (s *Serving) check(ctx context.Context, all, affected []storedModel, names 
 		}
 	}
 	if waited { // Resolve the models again, now with their file metadata.
-		p = s.propose(all, affected)
+		p = rs.propose(all, affected)
 	}
 
 	for _, name := range names {
-		if err := s.checkDefinition(p, name, true /* withAdapters */); err != nil {
+		if err := rs.checkDefinition(p, name, true /* withAdapters */); err != nil {
 			return err
 		}
-		if err := s.checkFiles(ctx, p.models[name]); err != nil {
+		if err := rs.checkFiles(ctx, p.models[name]); err != nil {
 			return err
 		}
 	}
@@ -76,9 +78,9 @@ func (s *Serving) check(ctx context.Context, all, affected []storedModel, names 
 }
 
 // checkFiles refuses a model that would not start on this machine as it is now.
-func (s *Serving) checkFiles(ctx context.Context, d *resolvedModel) error {
+func (rs *resolver) checkFiles(ctx context.Context, d *resolvedModel) error {
 	result := make(chan error, 1)
-	go func() { result <- cmp.Or(s.checkFit(d), s.checkStart(ctx, d)) }()
+	go func() { result <- cmp.Or(rs.checkFit(d), rs.checkStart(ctx, d)) }()
 	select {
 	case err := <-result:
 		return err
@@ -88,7 +90,7 @@ func (s *Serving) checkFiles(ctx context.Context, d *resolvedModel) error {
 }
 
 // checkDefinition runs the checks that need no files, optionally including the model's adapters.
-func (s *Serving) checkDefinition(p proposal, name string, withAdapters bool) error {
+func (rs *resolver) checkDefinition(p proposal, name string, withAdapters bool) error {
 	if err := p.unusable[name]; err != nil {
 		return err
 	}
@@ -118,12 +120,12 @@ func (s *Serving) checkDefinition(p proposal, name string, withAdapters bool) er
 		}
 	}
 
-	if len(m.NodeSelector) > 0 && s.Pods == nil {
+	if len(m.NodeSelector) > 0 && rs.Pods == nil {
 		return work.Invalidf("model %s has a node selector, which needs Kubernetes, and this server runs on one machine: leave it out", name)
 	}
-	spec := s.pool.spec(m.Class)
-	spec.Pool = s.Loop.PoolOrFirst(spec.Pool)
-	return s.Loop.CheckFeasible(&spec)
+	spec := rs.pool.spec(endpoint.Submission{Class: m.Class})
+	spec.Pool = rs.Loop.PoolOrFirst(spec.Pool)
+	return rs.Loop.CheckFeasible(&spec)
 }
 
 // checkAdapters rejects a base model that is no longer compatible with its LoRA adapters.

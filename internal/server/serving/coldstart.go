@@ -12,7 +12,7 @@ import (
 // Warnings reports the pools that lack the memory to keep their models asleep (weights offloaded to host memory), so
 // that swaps read from disk or become cold starts.
 func (s *Serving) Warnings() (warnings []string) {
-	all, _ := s.resolveAll(s.storedModels())
+	all, _ := s.resolver.resolveAll(s.store.all())
 	var pools []string
 	for _, model := range all {
 		if !slices.Contains(pools, model.Class.Pool) {

@@ -3,7 +3,6 @@ package serving
 import (
 	"cmp"
 	"context"
-	"crypto/sha256"
 	"errors"
 	"fmt"
 	"os"
@@ -12,6 +11,7 @@ import (
 
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/models/catalog"
 	"github.com/gpupool/gpupool/internal/models/cost"
 	"github.com/gpupool/gpupool/internal/models/endpoint"
 	"github.com/gpupool/gpupool/internal/models/engine"
@@ -30,7 +30,7 @@ import (
 // measurements.
 type resolvedModel struct {
 	endpoint.Model
-	stored        storedModel
+	stored        catalog.Model
 	user          *work.User // Unix user of its engines (for an adapter, of its base model's); nil is the default
 	kind          engine.Kind
 	options       engine.Options
@@ -39,31 +39,27 @@ type resolvedModel struct {
 	spread        sizing.Spread // zero unless its engine splits layers
 
 	files        fileMetadata
-	filesKey     string    // the key of metadataRead in the cache Serving.files
+	filesKey     string    // the key of metadataRead in the cache resolver.files
 	metadataRead *fileRead // nil if the files cannot be read here
 
 	previousFilesKey string // of Previous, which must be ready to serve at once
 	triesAdapters    bool   // its launch is on trial for new adapters, so they take the blame for a failure
 }
 
-func digest(parts ...any) string {
-	return fmt.Sprintf("%.8x", sha256.Sum256(fmt.Appendf(nil, "%#v", parts)))
-}
-
 // resolve derives the properties that depend on neither other models nor the pool. base is nil except for an
 // adapter.
-func (s *Serving) resolve(def storedModel, base *resolvedModel) (resolved *resolvedModel, err error) {
+func (rs *resolver) resolve(def catalog.Model, base *resolvedModel) (resolved *resolvedModel, err error) {
 	if err := cmp.Or(def.CheckForm(), hub.CheckSource(def.Source)); err != nil {
 		return nil, invalidModel(def.Name, err)
 	}
 	given := def
-	def.ModelSpec = def.withCommand()
-	resolved = &resolvedModel{stored: def, Model: endpoint.Model{ModelSpec: def.ModelSpec, Files: def.Files, Texts: s.openTexts(def.captured)}}
+	def.ModelSpec = def.WithCommand()
+	resolved = &resolvedModel{stored: def, Model: endpoint.Model{ModelSpec: def.ModelSpec, Files: def.Files, Texts: rs.openTexts(def.Captured)}}
 	if resolved.TTFTLimit, resolved.ITLLimit, err = def.Objectives(); err != nil {
 		return nil, err
 	}
 	if def.Base != "" {
-		return resolved, s.resolveAdapter(resolved, base)
+		return resolved, rs.resolveAdapter(resolved, base)
 	}
 
 	resolved.Engine = cmp.Or(def.Engine, engine.Detect(def.Command))
@@ -83,7 +79,7 @@ func (s *Serving) resolve(def storedModel, base *resolvedModel) (resolved *resol
 		}
 	}
 
-	container, err := s.resolveContainer(resolved)
+	container, err := rs.resolveContainer(resolved)
 	if err != nil {
 		return nil, err
 	}
@@ -94,7 +90,7 @@ func (s *Serving) resolve(def storedModel, base *resolvedModel) (resolved *resol
 		resolved.Env = append(resolved.kind.SlotsEnv(def.Parallel), def.Env...)
 	}
 	resolved.EngineConcurrency = resolved.options.MaxConcurrency
-	resolved.PastRequests = s.usage.requests(def.Name)
+	resolved.PastRequests = rs.pastRequests(def.Name)
 
 	// Parse the GPU request as for a task. It defaults to the number of GPUs that the engine's command uses.
 	task, err := apitype.TaskSpec{
@@ -107,26 +103,26 @@ func (s *Serving) resolve(def storedModel, base *resolvedModel) (resolved *resol
 	}
 	task.Request.NodeSet = work.FormatSelector(def.NodeSelector)
 	resolved.user = def.User
-	resolved.ReadSecrets = s.Machine.secretEnv
+	resolved.ReadSecrets = rs.Machine.secretEnv
 
 	// Models of the same class can share workers, which are the tasks that hold GPUs and run engines.
-	resolved.Class, resolved.RunAs = s.sharedClass(endpoint.Class{
-		Pool:     cmp.Or(def.Pool, s.DefaultPool),
+	resolved.Class, resolved.RunAs = rs.sharedClass(endpoint.Class{
+		Pool:     cmp.Or(def.Pool, rs.DefaultPool),
 		Image:    container.Image,
 		Volumes:  container.Volumes,
 		Request:  task.Request,
 		User:     def.User,
 		Network:  container.Network,
-		Template: s.templateDigest(),
+		Template: rs.templateDigest(),
 	})
 
 	resolved.files.err = modelfile.ErrNotLocal
 	switch {
-	case given.lacksCommand():
+	case given.LacksCommand():
 		resolved.Unprepared, resolved.UnreadyReason = true, "its files are not ready: gpupool models show says why"
-	case resolved.options.Source != "" && s.runsDirectlyOnServerHost(resolved.Class):
-		s.loadFileMetadata(resolved, resolved) // A model that is not an adapter is its own base.
-	case given.isPrepared() && def.Prepared.Files.Path != "":
+	case resolved.options.Source != "" && rs.runsDirectlyOnServerHost(resolved.Class):
+		rs.loadFileMetadata(resolved, resolved) // A model that is not an adapter is its own base.
+	case given.IsPrepared() && def.Prepared.Files.Path != "":
 		resolved.files, resolved.FilesOn = fileMetadata{Files: inspect.Files{Info: def.Prepared.Files}}, def.Prepared.Hosts
 	}
 	resolved.ContextLength = cmp.Or(def.ContextLength, resolved.contextTokens())
@@ -135,21 +131,21 @@ func (s *Serving) resolve(def storedModel, base *resolvedModel) (resolved *resol
 
 // loadFileMetadata fills in a model's file metadata. If that is not cached, it starts a background read and marks the
 // model as unready. base is the model whose engines serve it.
-func (s *Serving) loadFileMetadata(rm, base *resolvedModel) {
+func (rs *resolver) loadFileMetadata(rm, base *resolvedModel) {
 	rm.filesKey = fmt.Sprint(rm.Name, "\x00", rm.stored.Revision, base.stored.Revision, base.user)
-	rm.metadataRead = s.files.get(rm.filesKey, func() (f fileMetadata) {
+	rm.metadataRead = rs.files.get(rm.filesKey, func() (f fileMetadata) {
 		q := inspect.Request{
-			User:     s.Machine.userOf(base.user),
+			User:     rs.Machine.userOf(base.user),
 			Dir:      base.Dir,
-			Env:      s.engineEnv(base.stored),
+			Env:      rs.engineEnv(base.stored),
 			Source:   base.options.Source,
 			Revision: base.options.Revision,
 			Adapter:  rm.Adapter,
 		}
 		_, q.Env = base.kind.Unwrap(base.Command, q.Env)
-		f.Files, f.err = q.Run(context.Background(), s.Machine.Executable)
+		f.Files, f.err = q.Run(context.Background(), rs.Machine.Executable)
 		isAdapter := rm != base
-		if f.fatalErr() != nil && (s.Remote || !isAdapter && engine.IsScriptOrContainer(base.Command)) {
+		if f.fatalErr() != nil && (rs.Remote || !isAdapter && engine.IsScriptOrContainer(base.Command)) {
 			f.err = modelfile.ErrNotLocal // They may be on the nodes' own disks or in the image, or the script may fetch them.
 		}
 		if f.err == nil && isAdapter && base.kind.GGUF != (f.Adapter.Format == modelfile.GGUF) {
@@ -165,29 +161,29 @@ func (s *Serving) loadFileMetadata(rm, base *resolvedModel) {
 }
 
 // sizeForPool adds the properties that depend on the pool's GPUs, and on the model's adapters or base.
-func (s *Serving) sizeForPool(rm resolvedModel, base *resolvedModel, lora engine.LoRA) *resolvedModel {
+func (rs *resolver) sizeForPool(rm resolvedModel, base *resolvedModel, lora engine.LoRA) *resolvedModel {
 	if base != nil { // An adapter has no engines of its own to size.
 		rm.Class = base.Class
-		s.resolveFallback(&rm, base)
+		rs.resolveFallback(&rm, base)
 		rm.Finalize()
 		return &rm
 	}
 	rm.LoRA = lora
 	rm.Launch = rm.LaunchID()
-	s.resolveFallback(&rm, nil)
-	s.applyLearned(&rm)
+	rs.resolveFallback(&rm, nil)
+	rs.applyLearned(&rm)
 	rm.NoSleep = rm.learnedMemory.CannotSleep != ""
 	rm.NoDisk = rm.learnedMemory.CannotRestOnDisk != ""
 	rm.CopyOnceFailure = rm.learnedMemory.CopyOnceFailure
 	// A pod without a GPU lacks the driver's libraries too, with which its engine may be linked.
-	if rm.stored.GPUs == "" && s.runsDirectlyOnServerHost(rm.Class) && rm.stored.ReadsWrappers && rm.kind.NeedsNoGPU(rm.Command, rm.Env) {
+	if rm.stored.GPUs == "" && rs.runsDirectlyOnServerHost(rm.Class) && rm.stored.ReadsWrappers && rm.kind.NeedsNoGPU(rm.Command, rm.Env) {
 		rm.Class.Request.GPUs = 0
 	}
-	if !s.spread(&rm) {
-		rm.chooseGPUs(s.devices(rm.Class))
-		s.askForLargerGPU(&rm)
+	if !rs.spread(&rm) {
+		rm.chooseGPUs(rs.devices(rm.Class))
+		rs.askForLargerGPU(&rm)
 	}
-	rm.Hosts = s.pool.hostsFor(rm.Class)
+	rm.Hosts = rs.pool.hostsFor(rm.Class)
 	if rm.stored.FromConfig && rm.Unproven && rm.Previous == nil && rm.StaysAwake() {
 		if _, err := rm.SecretEnv(); err != nil { // It would hold a GPU in vain. It is stored again once it has its secrets.
 			rm.Pinned, rm.MinCopies = false, 0
@@ -204,7 +200,7 @@ func (s *Serving) sizeForPool(rm resolvedModel, base *resolvedModel, lora engine
 	if rm.files.Family != "" && rm.options.EngineSharingKey != "" && hasNoAdapters && !rm.NoSleep && rm.FilesOn == nil {
 		shared := rm.Model
 		shared.Command, shared.Files = []string{rm.options.EngineSharingKey}, rm.files.Family
-		rm.Family = digest(shared.LaunchID(), rm.Parallel, rm.Memory.DeclaredShare, rm.Memory.DeclaredLimitMiB, rm.Texts)
+		rm.Family = catalog.Digest(shared.LaunchID(), rm.Parallel, rm.Memory.DeclaredShare, rm.Memory.DeclaredLimitMiB, rm.Texts)
 		rm.Weights = rm.files.Path
 	}
 	rm.Finalize()
@@ -221,8 +217,8 @@ func (o *Options) runsDirectlyOnServerHost(c endpoint.Class) bool {
 }
 
 // engineEnv is the part of an engine's environment that says where its Hugging Face cache is.
-func (s *Serving) engineEnv(def storedModel) []string {
-	home, _ := s.Machine.home(def.User, false /* inContainer */)
+func (o *Options) engineEnv(def catalog.Model) []string {
+	home, _ := o.Machine.home(def.User, false /* inContainer */)
 	return slices.Concat([]string{"HOME=" + home}, hub.Inherited(os.Environ()), def.Env)
 }
 
@@ -267,7 +263,7 @@ func (rm *resolvedModel) estimate(gpu device) cost.Model {
 }
 
 // resolveAdapter fills in an adapter.
-func (s *Serving) resolveAdapter(rm, base *resolvedModel) error {
+func (rs *resolver) resolveAdapter(rm, base *resolvedModel) error {
 	def := rm.stored
 	switch {
 	case base == nil:
@@ -280,13 +276,13 @@ func (s *Serving) resolveAdapter(rm, base *resolvedModel) error {
 	}
 
 	rm.files.err = modelfile.ErrNotLocal
-	if s.runsDirectlyOnServerHost(base.Class) {
-		s.loadFileMetadata(rm, base)
+	if rs.runsDirectlyOnServerHost(base.Class) {
+		rs.loadFileMetadata(rm, base)
 	}
 
 	// The adapter's name inside the engine must not be guessable by other tenants, and changes when the adapter is
 	// added again.
-	rm.AdapterID = "adapter-" + digest(def.Key, def.Revision)
+	rm.AdapterID = "adapter-" + catalog.Digest(def.Key, def.Revision)
 	rm.Engine = base.Engine
 	if def.History.Latest().State == revision.Failed { // Every client sees this, so it must not quote the engine.
 		rm.UnreadyReason = "its base model does not start with it: gpupool models show says why"

@@ -12,6 +12,7 @@ import (
 
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/models/catalog"
 	"github.com/gpupool/gpupool/internal/models/engine"
 	"github.com/gpupool/gpupool/internal/site/proc"
 	"github.com/gpupool/gpupool/internal/site/runner"
@@ -27,7 +28,9 @@ func (s *Serving) StartsContainer(spec apitype.ModelSpec) bool {
 }
 
 // workerName is the value of proc.WorkerVariable. It tells the servers of one machine apart.
-func (m Machine) workerName(id runner.ID) string { return id.String() + "-" + digest(m.DataDir) }
+func (m Machine) workerName(id runner.ID) string {
+	return id.String() + "-" + catalog.Digest(m.DataDir)
+}
 
 // containersFile exists once a model has had a container. Without it the server never calls Docker.
 func (m Machine) containersFile() string { return filepath.Join(m.DataDir, "models-use-containers") }
@@ -67,7 +70,7 @@ func (m Machine) removeContainers(ctx context.Context, worker string) {
 }
 
 // resolveContainer returns the container of a model's workers. With Docker, the command gets the image instead.
-func (s *Serving) resolveContainer(resolved *resolvedModel) (work.Container, error) {
+func (rs *resolver) resolveContainer(resolved *resolvedModel) (work.Container, error) {
 	def := resolved.stored
 	container := work.Container{Image: def.Image, Network: def.Network}
 	for _, text := range def.Volumes {
@@ -77,7 +80,7 @@ func (s *Serving) resolveContainer(resolved *resolvedModel) (work.Container, err
 	if err := container.Validate(); err != nil {
 		return container, err
 	}
-	if def.Image != "" && s.Machine.ImagesUseDocker && !s.Remote { // The worker then stays on the host.
+	if def.Image != "" && rs.Machine.ImagesUseDocker && !rs.Remote { // The worker then stays on the host.
 		if def.Network == "none" {
 			return container, work.Invalidf("model %s: Docker cannot publish the port of a container without a network: leave out --network", def.Name)
 		}

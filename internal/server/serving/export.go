@@ -25,19 +25,19 @@ var (
 func (s *Serving) Export(ctx context.Context) apitype.ModelExport {
 	s.storeOutcomes()
 	out := apitype.ModelExport{Models: []apitype.ModelSpec{}}
-	for _, stored := range s.storedModels() {
-		def := stored.at(stored.History.Base())
+	for _, stored := range s.store.all() {
+		def := stored.At(stored.History.Base())
 		warn := func(format string, args ...any) {
 			out.Warnings = append(out.Warnings, "model "+def.Name+": "+fmt.Sprintf(format, args...))
 		}
-		spec := def.said()
+		spec := def.Said()
 		spec.SourcePath = ""
 		if def.User != nil && def.Base == "" { // It may run as the user who added it.
 			spec.User = cmp.Or(spec.User, def.User.Name)
 		}
 		if def.Texts != nil {
-			now, _ := def.restamp(ctx, stampTimeout)
-			for _, path := range def.editedTexts(now) {
+			now, _ := restamp(ctx, def.Captured, stampTimeout)
+			for _, path := range def.EditedTexts(now) {
 				warn("it runs an earlier text of %s, and a server that loads this will run the present one", path)
 			}
 		}

@@ -92,7 +92,7 @@ func (d device) String() string {
 func gib(mib int64) string { return fmt.Sprintf("%.1f GiB", float64(mib)/1024) }
 
 // checkFit refuses a model whose files cannot be read, or that certainly cannot fit.
-func (s *Serving) checkFit(rm *resolvedModel) error {
+func (rs *resolver) checkFit(rm *resolvedModel) error {
 	if err := rm.files.fatalErr(); err != nil {
 		return invalidModel(rm.Name, err)
 	}
@@ -116,7 +116,7 @@ func (s *Serving) checkFit(rm *resolvedModel) error {
 	if reason != "" && estimateIsCertain {
 		return work.Errorf(work.CodeImpossible, "model %s can never fit: %s", rm.Name, reason)
 	}
-	return s.checkFitsHost(rm)
+	return rs.checkFitsHost(rm)
 }
 
 // explainTooLarge returns a breakdown of the model's memory if it needs more than haveMiB on each device, and otherwise

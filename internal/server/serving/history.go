@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/models/catalog"
 	"github.com/gpupool/gpupool/internal/models/cost"
 	"github.com/gpupool/gpupool/internal/models/openai"
 	"github.com/gpupool/gpupool/internal/models/schedule"
@@ -58,7 +59,7 @@ func (s *Serving) sampleGPUs() modelhistory.Reading {
 
 // Activity returns the recent history that is visible to a tenant. The tenant "" sees everything.
 func (s *Serving) Activity(period time.Duration, tenant string) apitype.ModelActivity {
-	return s.History.Activity(period, tenant, visibleTo(tenant, s.storedModels()))
+	return s.History.Activity(period, tenant, catalog.VisibleTo(tenant, s.store.all()))
 }
 
 // recordTransition records and counts an engine's transition. Starts, stops and failures are logged too.

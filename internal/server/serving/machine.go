@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/models/catalog"
 	"github.com/gpupool/gpupool/internal/models/endpoint"
 	"github.com/gpupool/gpupool/internal/models/engine"
 	"github.com/gpupool/gpupool/internal/models/inspect"
@@ -120,7 +121,7 @@ func (m Machine) resolveUser(name string, caller *work.User) (*work.User, error)
 }
 
 // runsAs names the Unix user of a model's engines.
-func (s *Serving) runsAs(def storedModel) string {
+func (s *Serving) runsAs(def catalog.Model) string {
 	u := def.User
 	if u == nil && s.Machine.DefaultUser != nil {
 		u = &s.Machine.DefaultUser.User
@@ -155,10 +156,10 @@ func (m Machine) secretEnv(names []string) ([]string, error) {
 }
 
 // checkStart refuses a model whose engine could not start.
-func (s *Serving) checkStart(ctx context.Context, d *resolvedModel) error {
+func (rs *resolver) checkStart(ctx context.Context, d *resolvedModel) error {
 	_, err := d.SecretEnv()
 	if err == nil && d.Base == "" { // A LoRA adapter (Base is set) has no command to check.
-		err = cmp.Or(checkCommand(d), s.Programs.ValidateContainer(containerOf(d.Class)), s.checkPaths(ctx, d))
+		err = cmp.Or(checkCommand(d), rs.Programs.ValidateContainer(containerOf(d.Class)), rs.checkPaths(ctx, d))
 	}
 	if err != nil {
 		return invalidModel(d.Name, err)
@@ -177,8 +178,8 @@ func checkCommand(d *resolvedModel) error {
 }
 
 // checkPaths checks that the engine's user can run its program and read its inputs.
-func (s *Serving) checkPaths(ctx context.Context, d *resolvedModel) error {
-	if s.Remote || d.Unprepared || !s.runsDirectlyOnServerHost(d.Class) { // A node may have programs that this machine lacks.
+func (rs *resolver) checkPaths(ctx context.Context, d *resolvedModel) error {
+	if rs.Remote || d.Unprepared || !rs.runsDirectlyOnServerHost(d.Class) { // A node may have programs that this machine lacks.
 		return nil
 	}
 	paths, err := inputFiles(d)
@@ -186,20 +187,20 @@ func (s *Serving) checkPaths(ctx context.Context, d *resolvedModel) error {
 		return err
 	}
 	if !d.Class.AnyUser { // The worker runs as that user too.
-		paths = append(paths, s.Machine.Executable)
+		paths = append(paths, rs.Machine.Executable)
 	}
-	q := inspect.Request{User: s.Machine.userOf(d.user), Dir: d.Dir, Env: d.Env, Program: d.Command[0], Paths: append(paths, d.Dir)}
+	q := inspect.Request{User: rs.Machine.userOf(d.user), Dir: d.Dir, Env: d.Env, Program: d.Command[0], Paths: append(paths, d.Dir)}
 	driver, _ := os.ReadFile(os.Getenv("GPUPOOL_NVIDIA_ROOT") + "/proc/driver/nvidia/version") //nolint:gosec // It is absent with fake GPUs.
 	q.Engine, q.Command, q.Driver = d.Engine, d.Command, string(driver)
-	q.Env = s.engineEnv(d.stored) // Docker's client finds its context in the home directory.
+	q.Env = rs.engineEnv(d.stored) // Docker's client finds its context in the home directory.
 	if c := engine.FindContainer(d.Command); c != nil && c.Image != "" {
 		q.Program = c.Client(d.kind)[0]
-		s.Machine.noteContainers()
+		rs.Machine.noteContainers()
 	}
 	if call, _ := engine.ScriptCall(d.Command); call != "" {
-		q.Program, q.Paths = d.Command[2], append(q.Paths, s.Machine.Executable)
+		q.Program, q.Paths = d.Command[2], append(q.Paths, rs.Machine.Executable)
 	}
-	_, err = q.Run(ctx, s.Machine.Executable)
+	_, err = q.Run(ctx, rs.Machine.Executable)
 	return err
 }
 

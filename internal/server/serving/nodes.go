@@ -9,6 +9,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/core/engine"
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/models/catalog"
 	"github.com/gpupool/gpupool/internal/models/endpoint"
 )
 
@@ -58,7 +59,7 @@ func (p *workerPool) hostsFor(c endpoint.Class) []string {
 	if p.opts.Pods == nil {
 		return nil
 	}
-	spec, hosts := p.spec(c), p.opts.selectedHosts(c.Request)
+	spec, hosts := p.spec(endpoint.Submission{Class: c}), p.opts.selectedHosts(c.Request)
 	spec.Pool, spec.AwaitsHost = p.opts.Loop.PoolOrFirst(spec.Pool), false
 	spec.Request.NodeSet, spec.Request.Hosts = "", hosts
 	if p.opts.Loop.CheckFeasible(&spec) != nil {
@@ -89,7 +90,7 @@ func (o *Options) askForLargerGPU(rm *resolvedModel) {
 }
 
 // largestGPUMiB is the memory of the largest GPU that a model may get, or 0 if no node suits it so far.
-func (p *workerPool) largestGPUMiB(def *storedModel) int64 {
+func (p *workerPool) largestGPUMiB(def *catalog.Model) int64 {
 	r := work.Request{GPUs: 1, NodeSet: work.FormatSelector(def.NodeSelector)}
 	if said, err := work.ParseGPUs(def.GPUs); err == nil && p.opts.isAutoscaled() {
 		r.GPUs, r.GPUMemMiB = max(said.GPUs, 1), said.GPUMemMiB

@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/models/endpoint"
 	"github.com/gpupool/gpupool/internal/models/modelfile/modelfiletest"
 	"github.com/gpupool/gpupool/internal/site/unittest"
 )
@@ -15,7 +16,7 @@ func TestNodeSelector(t *testing.T) {
 	o.Remote, o.FixedNodes, o.Pods, o.Programs, o.DefaultPool = true, true, pods, pods, "main"
 	s := New(o)
 	must(t, s.Put(t.Context(), spec, nil))
-	unittest.Equal(t, "the worker's", s.pool.spec(s.described("m").Class).Request.NodeSelector(), spec.NodeSelector)
+	unittest.Equal(t, "the worker's", s.pool.spec(endpoint.Submission{Class: s.described("m").Class}).Request.NodeSelector(), spec.NodeSelector)
 	unittest.Contains(t, "unmet", s.Fit("m").Warnings[0], "no GPU node matches its node selector x.io/spot=,zone=a")
 	unittest.Equal(t, "GPUs while unmet", len(s.described("m").GPUKinds), 0)
 
@@ -39,7 +40,7 @@ func TestModelMayWaitForALargerNode(t *testing.T) {
 	s := New(o)
 	must(t, s.Put(t.Context(), spec, nil))
 	unittest.Contains(t, "warning", s.Fit("m").Warnings[0], "which no node of its pool has")
-	must(t, s.pool.Submit(t.Context(), s.described("m").Class))
+	must(t, s.pool.Submit(t.Context(), endpoint.Submission{Class: s.described("m").Class}))
 	unittest.Equal(t, "asked of the autoscaler", s.Loop.QueuedWorkers()[1].GPUMemMiB, int64(120<<10))
 }
 

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/models/catalog"
 	"github.com/gpupool/gpupool/internal/models/endpoint"
 	"github.com/gpupool/gpupool/internal/models/schedule"
 	"github.com/gpupool/gpupool/internal/models/worker/client"
@@ -34,14 +35,14 @@ func (s *Serving) Load(name string) error {
 		return err
 	}
 	waits := false
-	s.amend(cmp.Or(m.Base, m.Name), func(def *storedModel) bool {
-		if waits = def.lacksCommand() || def.Source != "" && def.Prepared.Expired; waits {
-			s.preparations.update(def, func(p *preparation) { p.load, p.failure, p.retryAt = true, "", time.Time{} })
+	s.store.amend(cmp.Or(m.Base, m.Name), func(def *catalog.Model) bool {
+		if waits = def.LacksCommand() || def.Source != "" && def.Prepared.Expired; waits {
+			s.preparer.update(def, func(p *preparation) { p.load, p.failure, p.retryAt = true, "", time.Time{} })
 			s.requestSync()
 		}
 		return false
 	})
-	s.amend(m.Name, func(def *storedModel) (failed bool) {
+	s.store.amend(m.Name, func(def *catalog.Model) (failed bool) {
 		def.History, failed = def.History.Retry()
 		return failed
 	})

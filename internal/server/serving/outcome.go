@@ -7,6 +7,7 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/gpupool/gpupool/internal/models/catalog"
 	"github.com/gpupool/gpupool/internal/models/engine"
 	"github.com/gpupool/gpupool/internal/models/revision"
 	"github.com/gpupool/gpupool/internal/models/schedule"
@@ -44,7 +45,7 @@ func (s *Serving) storeOutcomes() {
 // storeTried stores an outcome with the revision that is served, unless it is of another launch.
 func (s *Serving) storeTried(t schedule.RevisionTried) {
 	defer s.noteHosts(t.Model)
-	models := s.propose(nil, s.storedModels()).models
+	models := s.resolver.propose(nil, s.store.all()).models
 	m := models[t.Model]
 	if m == nil || m.Unprepared || cmp.Or(m.AdapterID, m.Launch) != t.Launch {
 		return
@@ -55,7 +56,7 @@ func (s *Serving) storeTried(t schedule.RevisionTried) {
 		t.Failure = "model " + m.Name + " does not start with this adapter: " + t.Failure
 	}
 	for _, x := range concerned {
-		s.amend(x.Name, func(def *storedModel) (changed bool) {
+		s.store.amend(x.Name, func(def *catalog.Model) (changed bool) {
 			number := x.stored.History.Latest().Number
 			if def.Key != x.stored.Key || def.History.Serving().Latest().Number < number { // It was removed, or has failed meanwhile.
 				return false
@@ -64,7 +65,7 @@ func (s *Serving) storeTried(t schedule.RevisionTried) {
 			if changed && t.Failure != "" && x.Previous != nil {
 				s.Log.Warn("a model's new revision failed, so the previous one keeps serving", "model", x.Name, "revision", number, "err", t.Failure)
 			}
-			return t.Failure == "" && def.amendRevision(number, func(d *definition) bool {
+			return t.Failure == "" && def.AmendRevision(number, func(d *catalog.Definition) bool {
 				before := d.StartedLoRA
 				d.StartedLoRA = x.LoRA
 				return !reflect.DeepEqual(before, x.LoRA)
@@ -84,7 +85,7 @@ func (rm *resolvedModel) isNewAdapterOf(base *resolvedModel) bool {
 
 // resolveFallback fills in what comes back if a model fails: its last revision that worked, or else the same revision
 // without its new adapters.
-func (s *Serving) resolveFallback(rm, base *resolvedModel) {
+func (rs *resolver) resolveFallback(rm, base *resolvedModel) {
 	h, lora := rm.stored.History, rm.LoRA
 	state, previous := h.Latest().State, rm.stored
 	rm.Unproven = state != revision.Proven
@@ -93,12 +94,12 @@ func (s *Serving) resolveFallback(rm, base *resolvedModel) {
 	case rm.triesAdapters:
 		lora = previous.StartedLoRA
 	case h.Fallback() != nil:
-		previous = previous.at(h.Fallback())
+		previous = previous.At(h.Fallback())
 	default:
 		return
 	}
 	previous.History = nil
-	if p, err := s.resolve(previous, base); err == nil {
-		rm.Previous, rm.previousFilesKey = &s.sizeForPool(*p, base, lora).Model, p.filesKey
+	if p, err := rs.resolve(previous, base); err == nil {
+		rm.Previous, rm.previousFilesKey = &rs.sizeForPool(*p, base, lora).Model, p.filesKey
 	}
 }

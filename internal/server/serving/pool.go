@@ -163,19 +163,19 @@ func locate(t *endpoint.Task, w query.Worker) {
 }
 
 // spec returns the task spec of a worker.
-func (p *workerPool) spec(c endpoint.Class) work.Spec {
+func (p *workerPool) spec(c endpoint.Submission) work.Spec {
 	s := control.WorkerSpec(c.Pool, c.Request, p.opts.WorkerCommand)
 	s.Secrets, s.User = c.Secrets, c.User
 	if c.AnyUser && p.opts.Machine.DefaultUser != nil { // Without a default user, the task runs as root anyway.
 		s.User = &work.User{Name: "root"}
 	}
-	if p.opts.runsDirectlyOnServerHost(c) {
+	if p.opts.runsDirectlyOnServerHost(c.Class) {
 		s.Env = hub.Inherited(os.Environ())
 	}
 	if p.opts.Remote {
 		s.Env = append(s.Env, fmt.Sprint(runner.HostMiBPerGPUEnvPrefix, c.HostMiB))
 	}
-	s.Container = containerOf(c)
+	s.Container = containerOf(c.Class)
 	s.Stdin = true
 	s.PreferHosts, s.NewHostGPUMiB = c.PreferHosts, c.NewHostGPUMiB
 	s.AwaitsHost = p.opts.isAutoscaled() || c.Request.NodeSet != ""
@@ -190,7 +190,7 @@ func containerOf(c endpoint.Class) work.Container {
 }
 
 // Submit implements endpoint.Pool.
-func (p *workerPool) Submit(ctx context.Context, c endpoint.Class) error {
+func (p *workerPool) Submit(ctx context.Context, c endpoint.Submission) error {
 	spec := p.spec(c)
 	spec.Request = p.opts.Loop.Leftover(c.Pool, c.Request, c.MinGPUMiB)
 	spec.Request.BesideMiB = c.BesideMiB

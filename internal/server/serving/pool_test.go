@@ -53,7 +53,7 @@ func TestWorkersOfEarlierReleasesGetThePresentClass(t *testing.T) {
 			t.Errorf("%s: got %+v", old, task)
 		}
 	}
-	spec := p.spec(class)
+	spec := p.spec(endpoint.Submission{Class: class})
 	p.classify(&task, &spec)
 	if task.Class != class.String() || task.NoEngineIsolation || spec.User.UID != 0 {
 		t.Errorf("a new worker: got %+v, run by %+v", task, spec.User)
@@ -79,7 +79,7 @@ func TestRunningWorker(t *testing.T) {
 		s := servingWith(t, commandModel("m"))
 		s.pool.opts.WorkerCommand = []string{"1h"}
 		s.Programs = cannedLogs{text: "m: one\nm2: other\nm: two\n"}
-		must(t, s.pool.Submit(t.Context(), endpoint.Class{Pool: "main", Request: work.Request{GPUs: 1}}))
+		must(t, s.pool.Submit(t.Context(), endpoint.Submission{Class: endpoint.Class{Pool: "main", Request: work.Request{GPUs: 1}}}))
 		go s.pool.watch(t.Context(), func() {})
 		time.Sleep(time.Minute)
 		reading := s.sampleGPUs()
@@ -125,7 +125,7 @@ func TestRunningWorker(t *testing.T) {
 
 func TestWorkerEnvironment(t *testing.T) {
 	t.Setenv("HF_HOME", "/cache")
-	class := endpoint.Class{HostMiB: 7}
+	class := endpoint.Submission{HostMiB: 7}
 	unittest.Contains(t, "local", newPool(Options{}).spec(class).Env, "HF_HOME=/cache")
 	unittest.Equal(t, "pod", newPool(Options{Remote: true}).spec(class).Env, []string{runner.HostMiBPerGPUEnvPrefix + "7"})
 }

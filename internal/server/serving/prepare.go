@@ -12,6 +12,7 @@ import (
 
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/models/catalog"
 	"github.com/gpupool/gpupool/internal/models/engine"
 	"github.com/gpupool/gpupool/internal/models/inspect"
 	"github.com/gpupool/gpupool/internal/models/prepare"
@@ -58,48 +59,57 @@ type preparation struct {
 	load     bool // the model is loaded afterwards
 }
 
-// preparations holds them by model.
-type preparations struct {
-	sync.Mutex
+// preparer runs the models' preparations, and stores their results.
+type preparer struct {
+	*Options
+	store        *store
+	resolver     *resolver
+	pool         *workerPool
+	syncEndpoint func()
+	requestSync  func()
+	load         func(model string)
+	slots        [2]chan struct{} // semaphores for commands and for sources
+
+	mu      sync.Mutex
 	byModel map[string]*preparation
 }
 
 // update calls f under the lock. A changed definition cancels the preparation of the earlier one.
-func (all *preparations) update(def *storedModel, f func(*preparation)) {
-	all.Lock()
-	defer all.Unlock()
-	p, inputs := all.byModel[def.Name], def.inputs()+def.Revision
+func (pr *preparer) update(def *catalog.Model, f func(*preparation)) {
+	pr.mu.Lock()
+	defer pr.mu.Unlock()
+	p, inputs := pr.byModel[def.Name], def.Inputs()+def.Revision
 	if p == nil || p.inputs != inputs {
-		all.drop(def.Name)
+		pr.drop(def.Name)
 		p = &preparation{inputs: inputs}
-		all.byModel[def.Name] = p
+		pr.byModel[def.Name] = p
 	}
 	f(p)
 }
 
-func (all *preparations) drop(name string) {
-	if p := all.byModel[name]; p != nil && p.cancel != nil {
+func (pr *preparer) drop(name string) {
+	if p := pr.byModel[name]; p != nil && p.cancel != nil {
 		p.cancel()
 	}
-	delete(all.byModel, name)
+	delete(pr.byModel, name)
 }
 
 // pendingLoads returns the models that will be loaded after their preparation.
-func (all *preparations) pendingLoads() map[string]bool {
-	all.Lock()
-	defer all.Unlock()
+func (pr *preparer) pendingLoads() map[string]bool {
+	pr.mu.Lock()
+	defer pr.mu.Unlock()
 	pending := map[string]bool{}
-	for name, p := range all.byModel { // map order is irrelevant: a set
+	for name, p := range pr.byModel { // map order is irrelevant: a set
 		pending[name] = p.load
 	}
 	return pending
 }
 
 // describe adds the state of a source's preparation to its model's status.
-func (all *preparations) describe(def *storedModel, m *apitype.Model) {
-	all.Lock()
-	defer all.Unlock()
-	if p := all.byModel[def.Name]; def.lacksCommand() || p != nil && def.Source != "" {
+func (pr *preparer) describe(def *catalog.Model, m *apitype.Model) {
+	pr.mu.Lock()
+	defer pr.mu.Unlock()
+	if p := pr.byModel[def.Name]; def.LacksCommand() || p != nil && def.Source != "" {
 		p = cmp.Or(p, &preparation{})
 		m.Reason, m.Loading = cmp.Or(p.failure, p.progress, preparing), m.Loading || p.load
 		if m.Revision != nil && p.failure != "" {
@@ -109,53 +119,53 @@ func (all *preparations) describe(def *storedModel, m *apitype.Model) {
 }
 
 // needsPreparation reports whether a model has no result that is up to date. m is what is served for it.
-func (s *Serving) needsPreparation(def *storedModel, m *resolvedModel) bool {
+func (pr *preparer) needsPreparation(def *catalog.Model, m *resolvedModel) bool {
 	// Without a pod template there is no volume, so a pod could only find files in its image.
 	source := m.options.Source
-	if def.Source == "" && (!s.inPod(def) || source == "" || len(s.PodTemplate) == 0 && !filepath.IsAbs(source)) {
+	if def.Source == "" && (!pr.inPod(def) || source == "" || len(pr.PodTemplate) == 0 && !filepath.IsAbs(source)) {
 		return false
 	}
 	p := def.Prepared
-	return !def.isPrepared() || p.Expired || p.Template != s.templateDigest() ||
-		def.Source != "" && p.GPUMiB == 0 && s.pool.largestGPUMiB(def) > 0
+	return !def.IsPrepared() || p.Expired || p.Template != pr.templateDigest() ||
+		def.Source != "" && p.GPUMiB == 0 && pr.pool.largestGPUMiB(def) > 0
 }
 
-func (s *Serving) inPod(def *storedModel) bool {
-	return s.Pods != nil && (def.Image != "" || !s.SharedHome)
+func (pr *preparer) inPod(def *catalog.Model) bool {
+	return pr.Pods != nil && (def.Image != "" || !pr.SharedHome)
 }
 
 // syncPreparations starts those that are due, and cancels those of models that were removed.
-func (s *Serving) syncPreparations(ctx context.Context, wg *sync.WaitGroup) {
-	stored, all := s.storedModels(), &s.preparations
-	models, needed := s.propose(nil, stored).models, map[string]bool{}
+func (pr *preparer) syncPreparations(ctx context.Context, wg *sync.WaitGroup) {
+	stored := pr.store.all()
+	models, needed := pr.resolver.propose(nil, stored).models, map[string]bool{}
 	for _, def := range stored {
-		if m := models[def.Name]; m != nil && s.needsPreparation(&def, m) {
+		if m := models[def.Name]; m != nil && pr.needsPreparation(&def, m) {
 			needed[def.Name] = true
-			all.update(&def, func(p *preparation) {
+			pr.update(&def, func(p *preparation) {
 				if p.cancel == nil && !time.Now().Before(p.retryAt) {
 					ctx, cancel := context.WithCancel(ctx)
 					p.cancel = cancel
-					wg.Go(func() { s.runPreparation(ctx, def, p) })
+					wg.Go(func() { pr.runPreparation(ctx, def, p) })
 				}
 			})
 		}
 	}
-	all.Lock()
-	defer all.Unlock()
-	for name, p := range all.byModel { // map order is irrelevant: the iterations are independent
+	pr.mu.Lock()
+	defer pr.mu.Unlock()
+	for name, p := range pr.byModel { // map order is irrelevant: the iterations are independent
 		if !needed[name] && (!p.load || models[name] == nil || p.cancel == nil) {
-			all.drop(name)
+			pr.drop(name)
 		}
 	}
 }
 
 // runPreparation makes one attempt. After a failure, the wait for the next doubles from 30 s to 16 minutes.
-func (s *Serving) runPreparation(ctx context.Context, def storedModel, p *preparation) {
-	all, slots := &s.preparations, s.preparationSlots[min(len(def.Source), 1)]
+func (pr *preparer) runPreparation(ctx context.Context, def catalog.Model, p *preparation) {
+	slots := pr.slots[min(len(def.Source), 1)]
 	slots <- struct{}{}
-	result, err := s.prepare(ctx, def, func(line string) {
-		all.Lock()
-		defer all.Unlock()
+	result, err := pr.prepare(ctx, def, func(line string) {
+		pr.mu.Lock()
+		defer pr.mu.Unlock()
 		p.progress = preparing + ": " + line
 	})
 	<-slots
@@ -163,75 +173,75 @@ func (s *Serving) runPreparation(ctx context.Context, def storedModel, p *prepar
 		return
 	}
 	if err == nil || def.Source == "" { // The engine itself may download the files, or say what is wrong with them.
-		s.amend(def.Name, func(latest *storedModel) bool {
-			latest.setPrepared(result)
-			return latest.isPrepared()
+		pr.store.amend(def.Name, func(latest *catalog.Model) bool {
+			latest.SetPrepared(now(), result)
+			return latest.IsPrepared()
 		})
-		s.syncEndpoint()
+		pr.syncEndpoint()
 	}
-	all.Lock()
-	defer all.Unlock()
+	pr.mu.Lock()
+	defer pr.mu.Unlock()
 	pause := 30 * time.Second << min(p.failures, 5)
 	if err != nil {
-		s.Log.Info("cannot prepare a model's files", "model", def.Name, "err", err)
+		pr.Log.Info("cannot prepare a model's files", "model", def.Name, "err", err)
 		p.failure, p.retryAt = "cannot prepare its files: "+err.Error(), time.Now().Add(pause)
 		p.failures++
-		time.AfterFunc(pause, s.requestSync)
-	} else if m, _ := s.find(def.Name); p.load && m != nil {
-		s.endpoint.Load(m)
+		time.AfterFunc(pause, pr.requestSync)
+	} else if p.load {
+		pr.load(def.Name)
 	}
 	p.cancel()
 	p.cancel, p.load, p.progress = nil, false, ""
-	s.requestSync()
+	pr.requestSync()
 }
 
 // prepare reads or downloads a model's files. It returns a result even with an error.
-func (s *Serving) prepare(ctx context.Context, def storedModel, progress func(string)) (*prepared, error) {
-	p := &prepared{For: def.inputs(), Template: s.templateDigest(), GPUMiB: s.pool.largestGPUMiB(&def)}
-	m, err := s.resolve(def, nil)
-	secrets, secretErr := s.Machine.secretEnv(def.Secrets)
+func (pr *preparer) prepare(ctx context.Context, def catalog.Model, progress func(string)) (*catalog.Prepared, error) {
+	p := &catalog.Prepared{For: def.Inputs(), Template: pr.templateDigest(), GPUMiB: pr.pool.largestGPUMiB(&def)}
+	m, err := pr.resolver.resolve(def, nil)
+	secrets, secretErr := pr.Machine.secretEnv(def.Secrets)
 	if err := cmp.Or(ctx.Err(), err, secretErr); err != nil {
 		return p, err
 	}
-	job, hosts := s.jobFor(def, m.Class.Pool, p.GPUMiB)
+	job, hosts := pr.jobFor(def, m.Class.Pool, p.GPUMiB)
 	q := inspect.Request{Dir: def.Dir, Env: slices.Concat(def.Env, secrets), Source: m.options.Source, Revision: m.options.Revision, Progress: progress}
 	if def.Source != "" {
 		q.Job = &job
 	}
-	if def.SourcePath != "" && !s.inPod(&def) {
-		job.Programs = def.programs()
+	if def.SourcePath != "" && !pr.inPod(&def) {
+		job.Programs = installedEngines(&def.Definition)
 	}
 	var files inspect.Files
 	var host string
-	if s.inPod(&def) {
+	if pr.inPod(&def) {
 		files, err = q.RunWith(func(input []byte, lastLine func(string)) (err error) {
-			host, err = s.Pods.Inspect(ctx, def.Image, hosts, input, lastLine)
+			host, err = pr.Pods.Inspect(ctx, def.Image, hosts, input, lastLine)
 			return err
 		})
 	} else {
-		q.User, q.Env = s.Machine.userOf(def.User), append(s.engineEnv(def), secrets...)
-		files, err = s.prepareHere(ctx, q)
+		q.User, q.Env = pr.Machine.userOf(def.User), append(pr.engineEnv(def), secrets...)
+		files, err = pr.prepareHere(ctx, q)
 	}
 	p.Files, p.Spec, p.Commit = files.Info, files.Job.Spec, files.Job.Commit
-	if err == nil && host != "" && !s.Pods.IsShared(files.Path) {
+	if err == nil && host != "" && !pr.Pods.IsShared(files.Path) {
 		if p.Hosts = []string{host}; p.Commit != "" {
-			p.Spec.Env = append(p.Spec.Env, p.fetchEnv())
+			p.Spec.Env = append(p.Spec.Env, fetchEnv(p))
 		}
 	}
 	return p, err
 }
 
 // jobFor returns the job for a source, and the hosts on which its files are of most use.
-func (s *Serving) jobFor(def storedModel, pool string, gpuMiB int64) (job prepare.Job, hosts []string) {
+func (pr *preparer) jobFor(def catalog.Model, pool string, gpuMiB int64) (job prepare.Job, hosts []string) {
 	job = prepare.Job{Spec: def.ModelSpec, GPUMiB: cmp.Or(gpuMiB, assumedGPUMiB)}
 	if old := def.Prepared; old != nil && old.Spec.Source == def.Source {
 		if hosts = slices.Clone(old.Hosts); !old.Expired && !slices.ContainsFunc(def.Command, isRevisionFlag) { // A new image or flag brings no new weights.
 			job.Commit = old.Commit
 		}
 	}
-	workers, _ := s.pool.Tasks()
-	all, _ := s.Loop.Hosts(0, math.MaxInt32)
-	selected := s.selectedHosts(work.Request{NodeSet: work.FormatSelector(def.NodeSelector)})
+	workers, _ := pr.pool.Tasks()
+	all, _ := pr.Loop.Hosts(0, math.MaxInt32)
+	selected := pr.selectedHosts(work.Request{NodeSet: work.FormatSelector(def.NodeSelector)})
 	var others []string
 	for _, h := range all {
 		if h.Pool == pool && len(h.GPUs) > 0 && gpuMiB > 0 && (selected == nil || slices.Contains(selected, h.Name)) {
@@ -247,8 +257,8 @@ func (s *Serving) jobFor(def storedModel, pool string, gpuMiB int64) (job prepar
 	return job, append(hosts, others...)
 }
 
-// programs returns the engines in a model's PATH or else the server's. Failing both, it keeps the one that it had.
-func (def *definition) programs() map[string]string {
+// installedEngines returns the engines in a model's PATH or else the server'pr. Failing both, it keeps the one that it had.
+func installedEngines(def *catalog.Definition) map[string]string {
 	found := engine.Installed(def.Env...)
 	if p := def.Prepared; p != nil && len(p.Spec.Command) > 0 {
 		found[p.Spec.Engine] = cmp.Or(found[p.Spec.Engine], p.Spec.Command[0])
@@ -259,16 +269,16 @@ func (def *definition) programs() map[string]string {
 func isRevisionFlag(word string) bool { return strings.HasPrefix(word, "--revision") }
 
 // prepareHere prepares a source in a child of the server, as the engine's user.
-func (s *Serving) prepareHere(ctx context.Context, q inspect.Request) (files inspect.Files, err error) {
-	if home, managed := s.Machine.home(q.User, false /* inContainer */); managed && q.Job.Spec.SourcePath == "" { // A download goes there.
+func (pr *preparer) prepareHere(ctx context.Context, q inspect.Request) (files inspect.Files, err error) {
+	if home, managed := pr.Machine.home(q.User, false /* inContainer */); managed && q.Job.Spec.SourcePath == "" { // A download goes there.
 		err = people.MakeHome(home, q.User)
 	}
-	inContainer := !s.Remote && cmp.Or(q.Job.Spec.Image, s.Machine.DefaultImage) != ""
+	inContainer := !pr.Remote && cmp.Or(q.Job.Spec.Image, pr.Machine.DefaultImage) != ""
 	if inContainer {
 		q.Job.UseImage()
 	}
 	if err == nil {
-		files, err = q.Run(ctx, s.Machine.Executable)
+		files, err = q.Run(ctx, pr.Machine.Executable)
 	}
 	if inContainer {
 		prepare.Mount(&files.Job.Spec, files.Info)

@@ -58,14 +58,14 @@ func TestPreparation(t *testing.T) {
 	o, pods := host(t), &inProcessPods{}
 	o.Remote, o.Pods, o.Programs, o.DefaultPool = true, pods, pods, "main"
 	s := New(o)
-	served := func() *resolvedModel { return s.propose(nil, s.storedModels()).models["m"] }
+	served := func() *resolvedModel { return s.resolver.propose(nil, s.store.all()).models["m"] }
 	settle := func(err error) *resolvedModel {
 		if t.Helper(); err != nil {
 			t.Fatal(err)
 		}
 		var wg sync.WaitGroup
 		for range 2 { // The second forgets what has finished.
-			s.syncPreparations(t.Context(), &wg)
+			s.preparer.syncPreparations(t.Context(), &wg)
 			wg.Wait()
 		}
 		s.storeTried(schedule.RevisionTried{Model: "m", Launch: served().Launch})

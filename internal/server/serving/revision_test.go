@@ -12,6 +12,7 @@ import (
 	"testing"
 
 	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/models/catalog"
 	"github.com/gpupool/gpupool/internal/models/modelfile/modelfiletest"
 	"github.com/gpupool/gpupool/internal/models/schedule"
 	"github.com/gpupool/gpupool/internal/site/unittest"
@@ -48,25 +49,25 @@ func TestFailedRevisionIsShownUntilReplaced(t *testing.T) {
 
 func TestOnlyNewWeightsReviseAConfiguredModel(t *testing.T) {
 	s, spec := New(host(t)), vllmModel(t, "m", modelfiletest.Tiny())
-	old := storedModel{definition: definition{ModelSpec: spec, Revision: "x"}, FromConfig: true} // as 0.5.0 stored it
-	must(t, s.save(t.Context(), old))
+	old := catalog.Model{Definition: catalog.Definition{ModelSpec: spec, Revision: "x"}, FromConfig: true} // as 0.5.0 stored it
+	must(t, s.store.save(t.Context(), old))
 	s.ConfigModels = []apitype.ModelSpec{spec}
 	launch := s.described("m").Launch
 	for _, file := range []string{"train.log", "optimizer.pt", "model.safetensors"} {
 		f, err := os.OpenFile(filepath.Join(spec.Command[2], file), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 		must(t, err)
 		_, err = f.WriteString(" ")
-		must(t, cmp.Or(err, f.Close(), s.applyConfigured(t.Context())))
+		must(t, cmp.Or(err, f.Close(), s.reloader.applyConfigured(t.Context())))
 		unittest.Equal(t, "revised after writing "+file, s.described("m").Launch != launch, file == "model.safetensors")
 	}
 }
 
 func TestFailedChangeOfFormat6KeepsItsFallback(t *testing.T) {
-	def, err := New(host(t)).decode([]byte(`{"name":"m","command":["typo"],"ttl":"1h","revision":"b","untried":true,"failure":"exit 2",
+	def, err := catalog.Decode([]byte(`{"name":"m","command":["typo"],"ttl":"1h","revision":"b","untried":true,"failure":"exit 2",
 "previous":{"spec":{"name":"m","command":["good"],"user":"ann"},"id":"a","files":"f","reads_wrappers":true}}`))
 	must(t, err)
 	spec := apitype.ModelSpec{Name: "m", Command: []string{"good"}, User: "ann", TTL: "1h"}
-	unittest.Equal(t, "served", def.served().definition, definition{ModelSpec: spec, Revision: "a", Files: "f", ReadsWrappers: true})
+	unittest.Equal(t, "served", def.Served().Definition, catalog.Definition{ModelSpec: spec, Revision: "a", Files: "f", ReadsWrappers: true})
 	unittest.Equal(t, "failure", def.History.Latest().Failure, "exit 2")
 }
 
@@ -95,7 +96,7 @@ func TestUndoRestoresTextsAndNeedsItsWeights(t *testing.T) {
 	unittest.Contains(t, "export", fmt.Sprint(s.Export(t.Context()).Warnings), "an earlier text of "+file)
 	must(t, os.RemoveAll(spec.Command[2]))
 	unittest.Contains(t, "undo", s.Undo(t.Context(), "m", 2, nil, allowAny), "is gone")
-	unittest.Equal(t, "latest", s.storedModels()[0].History.Latest().Number, 3)
+	unittest.Equal(t, "latest", s.store.all()[0].History.Latest().Number, 3)
 }
 
 func TestUndoDropsAFailedChangeDespiteModifiedWeights(t *testing.T) {
@@ -114,14 +115,14 @@ func TestUndoDropsAFailedChangeDespiteModifiedWeights(t *testing.T) {
 func TestOldWorkerCannotRestoreAnEditedText(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "vllm.yaml")
 	must(t, os.WriteFile(file, []byte("seed: 1"), 0o600))
-	def := servingWith(t, vllmModel(t, "m", modelfiletest.Tiny(), "--config", file)).storedModels()[0]
-	must(t, def.checkRestorable(t.Context(), false, 7))
+	def := servingWith(t, vllmModel(t, "m", modelfiletest.Tiny(), "--config", file)).store.all()[0]
+	must(t, checkRestorable(t.Context(), def.Captured, false, 7))
 	must(t, os.WriteFile(file, []byte("seed: 2"), 0o600))
-	unittest.Contains(t, "edited", def.checkRestorable(t.Context(), false, 7), "task 7 is of an earlier release")
+	unittest.Contains(t, "edited", checkRestorable(t.Context(), def.Captured, false, 7), "task 7 is of an earlier release")
 }
 
 func TestUnpreparedSourceNamesItsMissingSecret(t *testing.T) {
-	m, err := New(host(t)).resolve(newStored(apitype.ModelSpec{Name: "m", Source: "/m", Secrets: []string{"ABSENT"}}, nil, nil), nil)
+	m, err := New(host(t)).resolver.resolve(newStored(apitype.ModelSpec{Name: "m", Source: "/m", Secrets: []string{"ABSENT"}}, nil, nil), nil)
 	must(t, err)
 	unittest.Contains(t, "reason", m.WhyUnready(), "the secret ABSENT is not set")
 }
@@ -149,7 +150,7 @@ func TestEachFieldIsLiveOrChangesTheLaunch(t *testing.T) {
 	s, spec := New(host(t)), vllmModel(t, "m", modelfiletest.Tiny())
 	spec.Image = "image"
 	launch := func(spec apitype.ModelSpec) string {
-		m, err := s.resolve(newStored(spec, nil, nil), nil)
+		m, err := s.resolver.resolve(newStored(spec, nil, nil), nil)
 		must(t, err)
 		return m.LaunchID()
 	}
@@ -166,7 +167,7 @@ func TestEachFieldIsLiveOrChangesTheLaunch(t *testing.T) {
 			changed := spec
 			changed.Command = slices.Clone(spec.Command)
 			must(t, json.Unmarshal(fmt.Appendf(nil, `{%q: %s}`, key, cmp.Or(values[key], byKind[f.Type.Kind()])), &changed))
-			unittest.Equal(t, key+" changes the launch", launch(changed) != launch(spec), isRevised(key))
+			unittest.Equal(t, key+" changes the launch", launch(changed) != launch(spec), catalog.IsRevised(key))
 		}
 	}
 	s.Remote = true

@@ -11,10 +11,10 @@ import (
 	"path/filepath"
 	"slices"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/models/catalog"
 	"github.com/gpupool/gpupool/internal/models/control"
 	"github.com/gpupool/gpupool/internal/models/endpoint"
 	"github.com/gpupool/gpupool/internal/models/openai"
@@ -61,27 +61,19 @@ type Options struct {
 type Serving struct {
 	Options
 	*usage
-	Gateway       *openai.Gateway
-	History       *modelhistory.History
-	endpoint      *endpoint.Endpoint
-	pool          *workerPool
-	changeMu      sync.Mutex                          // guards changes of the stored models
-	configMu      sync.Mutex                          // guards ConfigModels and isLeader, and is taken before changeMu
-	problems      atomic.Pointer[map[string]*problem] // by configured model
-	outcomes      outcomes
-	captureSlots  chan struct{} // semaphore
-	isLeader      bool          // Run has begun
-	keys          keyCipher
-	ownUser       string // the server's Unix user
-	catalogue     catalogue
-	files         *fileReader
-	reread        sync.Map      // models whose files were read again after their download
-	reload        chan struct{} // triggers syncEndpoint
-	memoryUpdates chan memoryUpdate
-	ready         chan struct{} // closed when Run has passed the models to the endpoint
-
-	preparations     preparations
-	preparationSlots [2]chan struct{} // semaphores for commands and for sources
+	Gateway  *openai.Gateway
+	History  *modelhistory.History
+	endpoint *endpoint.Endpoint
+	pool     *workerPool
+	store    *store
+	resolver *resolver
+	preparer *preparer
+	reloader *reloader
+	outcomes outcomes
+	ownUser  string        // the server's Unix user
+	reread   sync.Map      // models whose files were read again after their download
+	reload   chan struct{} // triggers syncEndpoint
+	ready    chan struct{} // closed when Run has passed the models to the endpoint
 
 	loadedMu sync.Mutex
 	loaded   []*resolvedModel // as last passed to the endpoint; nil before that
@@ -92,21 +84,14 @@ type Serving struct {
 func New(o Options) *Serving {
 	autoscaled := o.isAutoscaled()
 	s := &Serving{
-		Options:       o,
-		pool:          newPool(o),
-		usage:         readUsage(o.UsageFile, o.Log),
-		keys:          newKeyCipher(o.Machine.DataDir, o.Log),
-		ownUser:       ownUser(),
-		captureSlots:  make(chan struct{}, maxPreparations),
-		reload:        make(chan struct{}, 1),
-		memoryUpdates: make(chan memoryUpdate, 256),
-		ready:         make(chan struct{}),
+		Options: o,
+		pool:    newPool(o),
+		usage:   readUsage(o.UsageFile, o.Log),
+		ownUser: ownUser(),
+		reload:  make(chan struct{}, 1),
+		ready:   make(chan struct{}),
 	}
-	s.catalogue.resolved = map[string]*cacheEntry{}
-	s.preparations.byModel = map[string]*preparation{}
-	s.preparationSlots = [2]chan struct{}{make(chan struct{}, maxPreparations), make(chan struct{}, maxPreparations)}
-	s.problems.Store(&map[string]*problem{})
-	s.files = newFileReader(s.requestSync)
+	s.connectParts()
 	s.History = modelhistory.New(o.Requests, s.sampleGPUs)
 	s.endpoint = endpoint.New(endpoint.Options{
 		Pool:            s.pool,
@@ -132,6 +117,42 @@ func New(o Options) *Serving {
 	return s
 }
 
+// connectParts creates the parts of s, which share its options.
+func (s *Serving) connectParts() {
+	o, keys := &s.Options, newKeyCipher(s.Machine.DataDir, s.Log)
+	semaphore := func() chan struct{} { return make(chan struct{}, maxPreparations) }
+	// Succeed replaces s.usage, so the parts must not hold it.
+	s.store = &store{Options: o, keys: keys, onDelete: func(model string) { s.usage.archiveModel(model) }}
+	s.resolver = &resolver{
+		Options: o, pool: s.pool, keys: keys, files: newFileReader(s.requestSync),
+		pastRequests:  func(model string) int64 { return s.usage.requests(model) },
+		captureSlots:  semaphore(),
+		memoryUpdates: make(chan memoryUpdate, 256),
+		resolved:      map[string]*cacheEntry{},
+	}
+	s.preparer = &preparer{
+		Options: o, store: s.store, resolver: s.resolver, pool: s.pool, syncEndpoint: s.syncEndpoint, requestSync: s.requestSync,
+		load: func(model string) {
+			if m, err := s.find(model); err == nil {
+				s.endpoint.Load(m)
+			}
+		},
+		slots:   [2]chan struct{}{semaphore(), semaphore()},
+		byModel: map[string]*preparation{},
+	}
+	s.reloader = &reloader{Options: o, store: s.store, resolver: s.resolver, flushOutcomes: s.storeOutcomes, holdSync: &s.loadedMu}
+	s.reloader.problems.Store(&map[string]*problem{})
+}
+
+// Configured returns the models of the configuration file, as last loaded.
+func (s *Serving) Configured() []apitype.ModelSpec { return s.reloader.configured() }
+
+// Reload replaces the models of the configuration file. It fails only if they cannot be stored. A standby server keeps
+// them for when it becomes the leader.
+func (s *Serving) Reload(ctx context.Context, specs []apitype.ModelSpec) (changed, removed []string, err error) {
+	return s.reloader.reload(ctx, specs)
+}
+
 // Succeed continues the usage totals of this server's previous gateway, whose last requests may still be open. Call it
 // before s is used.
 func (s *Serving) Succeed(previous *Serving) {
@@ -141,7 +162,7 @@ func (s *Serving) Succeed(previous *Serving) {
 
 // Run serves until ctx ends. Workers and their engines keep running afterwards.
 func (s *Serving) Run(ctx context.Context) {
-	if err := s.applyConfigured(ctx); err != nil && ctx.Err() == nil {
+	if err := s.reloader.applyConfigured(ctx); err != nil && ctx.Err() == nil {
 		s.Log.Error("the models of the configuration cannot be served", "err", err)
 	}
 
@@ -149,13 +170,13 @@ func (s *Serving) Run(ctx context.Context) {
 	s.endpoint.Scheduler.RestoreDemands(s.History.Load(s.SavingsFile, s.Log))
 	wg.Go(func() { s.endpoint.Run(ctx) })
 	wg.Go(func() { s.History.Run(ctx, s.endpoint.Demands, s.Log) })
-	s.awaitFiles(ctx)
+	s.resolver.awaitFiles(ctx, s.store.all())
 	s.pool.resync()
 	s.syncEndpoint()
 	s.endpoint.AwaitWorkers()
 	close(s.ready)
 
-	wg.Go(func() { s.retryConfigured(ctx) })
+	wg.Go(func() { s.reloader.retryConfigured(ctx) })
 	wg.Go(func() { s.pool.followSelectors(ctx, s.endpoint, s.requestSync) })
 	wg.Go(func() {
 		for refresh := time.Tick(flushDelay); ; {
@@ -164,7 +185,7 @@ func (s *Serving) Run(ctx context.Context) {
 				return
 			case <-refresh:
 				s.usage.refresh()
-			case update := <-s.memoryUpdates:
+			case update := <-s.resolver.memoryUpdates:
 				s.storeLearned(update)
 			}
 		}
@@ -177,7 +198,7 @@ func (s *Serving) Run(ctx context.Context) {
 			case <-s.reload:
 				began := time.Now()
 				s.syncEndpoint()
-				s.syncPreparations(ctx, &wg)
+				s.preparer.syncPreparations(ctx, &wg)
 				time.Sleep(min(10*time.Since(began), 100*time.Millisecond)) // Debounce, because file reads finish in bursts.
 			}
 		}
@@ -197,20 +218,6 @@ func (s *Serving) AwaitReady(ctx context.Context) {
 	}
 }
 
-// awaitFiles waits briefly at start-up for the models' file metadata. Serving a model before its size and its adapters'
-// ranks are known could restart its running engines.
-func (s *Serving) awaitFiles(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
-	defer cancel()
-	models, _ := s.resolveAll(s.storedModels())
-	for _, d := range models {
-		// metadataRead is the background read of the model's files. It is nil if this server cannot read them.
-		if d.metadataRead != nil && !d.metadataRead.wait(ctx) {
-			return
-		}
-	}
-}
-
 // Save stores the usage totals and the GPU hours.
 func (s *Serving) Save() {
 	s.History.Save(s.Log)
@@ -227,7 +234,8 @@ func (s *Serving) Close() {
 func (s *Serving) syncEndpoint() {
 	s.loadedMu.Lock()
 	defer s.loadedMu.Unlock()
-	all, unusable := s.resolveAll(s.storedModels())
+	stored := s.store.all()
+	all, unusable := s.resolver.resolveAll(stored)
 	if s.Loop.Err() != nil { // A failed commit has emptied the state. Passing that on would stop all engines.
 		return
 	}
@@ -243,12 +251,12 @@ func (s *Serving) syncEndpoint() {
 	}
 
 	s.loaded = all
-	s.catalogue.prune()
+	s.resolver.prune(stored)
 	served := make(map[string]bool, len(all))
 	for _, d := range all {
 		served[d.filesKey], served[d.previousFilesKey] = true, true
 	}
-	s.files.keepOnly(func(name, key string) bool { return served[key] || unusable[name] != nil })
+	s.resolver.files.keepOnly(func(name, key string) bool { return served[key] || unusable[name] != nil })
 
 	models := make([]endpoint.Model, len(all))
 	for i, d := range all {
@@ -270,14 +278,17 @@ func (s *Serving) onDownloaded(name string) {
 		return
 	}
 	go func() {
-		s.amend(name, func(def *storedModel) bool { return def.Source == "" && def.expirePrepared() })
+		s.store.amend(name, func(def *catalog.Model) bool { return def.Source == "" && def.ExpirePrepared() })
 		// No change is proposed here: propose only serves to resolve the stored models and index them by name.
-		if d := s.propose(nil, s.storedModels()).models[name]; d != nil && d.metadataRead != nil {
-			s.files.refresh(d.filesKey, d.metadataRead)
-			if s.files.current(d.filesKey) == d.metadataRead { // The read timed out, so the next call repeats it.
+		if d := s.resolver.propose(nil, s.store.all()).models[name]; d != nil && d.metadataRead != nil {
+			s.resolver.files.refresh(d.filesKey, d.metadataRead)
+			if s.resolver.files.current(d.filesKey) == d.metadataRead { // The read timed out, so the next call repeats it.
 				s.reread.Delete(name)
 			}
 			s.requestSync()
 		}
 	}()
 }
+
+// EnsureTenant creates the tenant that owns the workers and their secrets, unless it exists.
+func (s *Serving) EnsureTenant(ctx context.Context) error { return s.store.ensureTenant(ctx) }

@@ -67,10 +67,10 @@ func TestSettings(t *testing.T) {
 	} {
 		o.ConfigModels = fixed
 		s := New(o)
-		if err := s.applyConfigured(t.Context()); err != nil {
+		if err := s.reloader.applyConfigured(t.Context()); err != nil {
 			t.Fatal(err)
 		}
-		all := s.storedModels()
+		all := s.store.all()
 		if len(all) != 2 || all[0].Name != fixed[0].Name || len(all[0].Aliases) != len(fixed[0].Aliases) || len(all[1].Aliases) != len(fixed[1].Aliases) {
 			t.Errorf("%+v became %+v", fixed, all)
 		}
@@ -82,10 +82,10 @@ func TestFailed(t *testing.T) {
 	o := host(t)
 	o.WorkerCommand = []string{"1ms", "fail"}
 	s := New(o)
-	if err := s.EnsureTenant(t.Context()); err != nil {
+	if err := s.store.ensureTenant(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	if err := s.pool.Submit(t.Context(), endpoint.Class{Pool: "main", Request: work.Request{GPUs: 1}}); err != nil {
+	if err := s.pool.Submit(t.Context(), endpoint.Submission{Class: endpoint.Class{Pool: "main", Request: work.Request{GPUs: 1}}}); err != nil {
 		t.Fatal(err)
 	}
 	for late := time.Now().Add(time.Minute); ; time.Sleep(10 * time.Millisecond) {

@@ -12,7 +12,7 @@ import (
 
 // spread gives an engine that splits layers as many GPUs as it needs. On a single server it also says which and sizes
 // the model, and then reports true. None of this is stored, so it follows the files, the hardware and other programs.
-func (s *Serving) spread(rm *resolvedModel) bool {
+func (rs *resolver) spread(rm *resolvedModel) bool {
 	r, in := &rm.Class.Request, rm.sizing()
 	if !rm.kind.SplitsLayers {
 		return false
@@ -23,7 +23,7 @@ func (s *Serving) spread(rm *resolvedModel) bool {
 	if r.GPUs == 0 {
 		return false
 	}
-	host := s.Loop.LargestHost(s.Loop.PoolOrFirst(rm.Class.Pool), s.selectedHosts(rm.Class.Request))
+	host := rs.Loop.LargestHost(rs.Loop.PoolOrFirst(rm.Class.Pool), rs.selectedHosts(rm.Class.Request))
 	if len(host.GPUs) == 0 || len(r.Models) > 0 || r.GPUMemMiB > 0 {
 		r.GPUs = max(r.GPUs, len(o.GPUs.Used))
 		return false
@@ -31,7 +31,7 @@ func (s *Serving) spread(rm *resolvedModel) bool {
 	if rm.stored.GPUs == "" {
 		in.GPUs = 0
 	}
-	if s.Remote || !host.Alone { // Indexes mean nothing across hosts, and a pod's GPUs are of one kind.
+	if rs.Remote || !host.Alone { // Indexes mean nothing across hosts, and a pod's GPUs are of one kind.
 		best := slices.MaxFunc(host.GPUs, func(a, b sizing.GPU) int { return cmp.Compare(a.TotalMiB, b.TotalMiB) })
 		alike := slices.DeleteFunc(host.GPUs, func(g sizing.GPU) bool { return g.Kind != best.Kind })
 		r.GPUs = in.Spread(alike, rm.learnedMemory.OOMDeviceMiB).Count
@@ -69,9 +69,9 @@ func (s *Serving) spread(rm *resolvedModel) bool {
 }
 
 // checkFitsHost refuses weights that exceed the GPUs and the host memory together. Each token would read them from disk.
-func (s *Serving) checkFitsHost(rm *resolvedModel) error {
-	host := s.Loop.LargestHost(s.Loop.PoolOrFirst(rm.Class.Pool), s.selectedHosts(rm.Class.Request))
-	gpuMiB, hostMiB := int64(0), max(host.MemMiB, s.HostMiB)
+func (rs *resolver) checkFitsHost(rm *resolvedModel) error {
+	host := rs.Loop.LargestHost(rs.Loop.PoolOrFirst(rm.Class.Pool), rs.selectedHosts(rm.Class.Request))
+	gpuMiB, hostMiB := int64(0), max(host.MemMiB, rs.HostMiB)
 	for _, g := range host.GPUs {
 		gpuMiB += g.TotalMiB
 	}

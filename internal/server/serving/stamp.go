@@ -3,7 +3,6 @@ package serving
 import (
 	"cmp"
 	"context"
-	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -12,20 +11,13 @@ import (
 
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/models/catalog"
 	"github.com/gpupool/gpupool/internal/models/engine"
 	"github.com/gpupool/gpupool/internal/models/inspect"
 )
 
 // stampTimeout bounds the wait for a file system that hangs.
 const stampTimeout = 2 * time.Second
-
-// stamps has a digest of each file or directory of weights that a model's definition names, by its path.
-type stamps map[string]string
-
-// changedIn lists the paths that differ. One that cannot be seen now, or was not seen before, is not known to.
-func (before stamps) changedIn(now stamps) []string {
-	return slices.DeleteFunc(slices.Sorted(maps.Keys(before)), func(path string) bool { return now[path] == "" || now[path] == before[path] })
-}
 
 // within returns the result of a function that reads files, or false if that takes too long.
 func within[T any](ctx context.Context, timeout time.Duration, read func() T) (result T, ok bool) {
@@ -40,8 +32,8 @@ func within[T any](ctx context.Context, timeout time.Duration, read func() T) (r
 	return result, false
 }
 
-func stampPaths(paths []string) stamps {
-	all := stamps{}
+func stampPaths(paths []string) catalog.Stamps {
+	all := catalog.Stamps{}
 	for _, path := range paths {
 		if stamp := stampAt(path); stamp != "" {
 			all[path] = stamp
@@ -118,7 +110,7 @@ func stampAt(path string) string {
 	if parts == nil {
 		return ""
 	}
-	return digest(parts)
+	return catalog.Digest(parts)
 }
 
 // stampFile goes by the content of a small file, which configuration management may write again unchanged.
@@ -129,8 +121,8 @@ func stampFile(path string) string {
 	}
 	if info.Size() > 0 && info.Size() <= inspect.MaxTextBytes {
 		if content, err := os.ReadFile(path); err == nil {
-			return digest(string(content))
+			return catalog.Digest(string(content))
 		}
 	}
-	return digest(info.Size(), info.ModTime().UnixNano())
+	return catalog.Digest(info.Size(), info.ModTime().UnixNano())
 }

@@ -6,16 +6,17 @@ import (
 	"slices"
 
 	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/models/catalog"
 	"github.com/gpupool/gpupool/internal/models/schedule"
 )
 
 // Models lists the models that a tenant may use, sorted by name. An empty tenant selects all models.
 func (s *Serving) Models(tenant string, includeSpec bool) []apitype.Model {
-	pending := s.preparations.pendingLoads() // It is read first, or a load that passes to the endpoint meanwhile would be missed.
+	pending := s.preparer.pendingLoads() // It is read first, or a load that passes to the endpoint meanwhile would be missed.
 	statuses, _ := s.Statuses()
 	out := []apitype.Model{}
-	all, problems := s.withProblems(s.storedModels())
-	visible := visibleTo(tenant, all)
+	all, problems := s.reloader.withProblems(s.store.all())
+	visible := catalog.VisibleTo(tenant, all)
 	for _, def := range all {
 		if !visible[def.Name] {
 			continue
@@ -29,8 +30,8 @@ func (s *Serving) Models(tenant string, includeSpec bool) []apitype.Model {
 		m.Created = def.Created.Unix()
 		m.OwnedBy = "gpupool"
 		m.Aliases = def.Aliases
-		m.Revision = def.describeRevision(m.Revision)
-		s.preparations.describe(&def, &m)
+		m.Revision = def.DescribeRevision(m.Revision)
+		s.preparer.describe(&def, &m)
 		if def.Base != "" && m.Revision == nil {
 			m.Reason = cmp.Or(def.History.Latest().Failure, m.Reason)
 		}
@@ -51,7 +52,7 @@ func (s *Serving) Models(tenant string, includeSpec bool) []apitype.Model {
 			m.Base = def.Base
 		}
 		if includeSpec {
-			m.Spec = def.shownSpec()
+			m.Spec = def.ShownSpec()
 			if m.Spec.Command == nil {
 				m.Spec.Command = []string{}
 			}
@@ -88,26 +89,11 @@ func (s *Serving) AwakeByWorker() map[uint64][]string {
 	return out
 }
 
-// visibleTo returns the set of models that a tenant may use. A LoRA adapter that lists no tenants inherits those of its
-// base model.
-func visibleTo(tenant string, all []storedModel) map[string]bool {
-	visible := map[string]bool{}
-	for _, def := range all {
-		visible[def.Name] = tenant == "" || len(def.Tenants) == 0 || slices.Contains(def.Tenants, tenant)
-	}
-	for _, def := range all {
-		if def.Base != "" && len(def.Tenants) == 0 && tenant != "" {
-			visible[def.Name] = visible[def.Base]
-		}
-	}
-	return visible
-}
-
 // findStored implements openai.Gateway.FindStored.
 func (s *Serving) findStored(name, tenant string) string {
-	all := s.storedModels()
+	all := s.store.all()
 	for _, def := range all {
-		if (def.Name == name || slices.Contains(def.Aliases, name)) && visibleTo(tenant, all)[def.Name] {
+		if (def.Name == name || slices.Contains(def.Aliases, name)) && catalog.VisibleTo(tenant, all)[def.Name] {
 			return def.Name
 		}
 	}
@@ -116,7 +102,7 @@ func (s *Serving) findStored(name, tenant string) string {
 
 // Fit says how a model fits the pool's GPUs. It is nil for a model that cannot be served.
 func (s *Serving) Fit(name string) *apitype.ModelFit {
-	all, _ := s.resolveAll(s.storedModels())
+	all, _ := s.resolver.resolveAll(s.store.all())
 	for _, d := range all {
 		if d.Name == name {
 			return s.fit(d, all)
@@ -128,7 +114,7 @@ func (s *Serving) Fit(name string) *apitype.ModelFit {
 // MemoryLedgers returns how each worker's GPU memory is divided among its engines. The names of models that the tenant
 // may not use are blanked.
 func (s *Serving) MemoryLedgers(tenant string) []apitype.ModelGPU {
-	visible, all := visibleTo(tenant, s.storedModels()), s.endpoint.Ledgers()
+	visible, all := catalog.VisibleTo(tenant, s.store.all()), s.endpoint.Ledgers()
 	for _, g := range all {
 		for i := range g.Engines {
 			e := &g.Engines[i]

@@ -53,7 +53,7 @@ func TestAdapterInheritsFromItsBase(t *testing.T) {
 	must(t, s.Put(t.Context(), base, nil))
 	unittest.Contains(t, "wrong format", s.Put(t.Context(), apitype.ModelSpec{Name: "gguf", Base: "remote", Adapter: gguf}, nil), "which vllm cannot load")
 	must(t, s.Remove(t.Context(), "adapter"))
-	unittest.Equal(t, "cached descriptions", len(s.catalogue.resolved), 2)
+	unittest.Equal(t, "cached descriptions", len(s.resolver.resolved), 2)
 }
 
 func TestFitExplainsMemory(t *testing.T) {

@@ -1,65 +1,70 @@
 package serving
 
 import (
+	"bytes"
+	"cmp"
 	"context"
 	"crypto/rand"
-	"encoding/json"
+	"slices"
+	"sync"
 	"time"
 
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/engine"
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/models/catalog"
 )
 
-// storedModel is a model as it is stored in the journal. The JSON keys are persisted; do not rename them.
-type storedModel struct {
-	definition // of its latest revision, with the liveFields that apply to all
+// store reads and writes the models in the journal.
+type store struct {
+	*Options
+	keys     keyCipher
+	onDelete func(model string)
 
-	// History lacks the definition of the latest revision; see revisions. It is nil in a change that is being checked.
-	History history `json:"history,omitempty"`
+	changeMu sync.Mutex // held for each read-modify-write of a model
 
-	Created    time.Time `json:"created"`
-	SealedKey  []byte    `json:"sealed_key,omitempty"` // the encrypted API key of its engines, which outlive the server
-	Key        string    `json:"key,omitempty"`        // SealedKey decrypted; save omits it, but old records have it
-	FromConfig bool      `json:"fixed,omitempty"`      // defined in the configuration file
-
-	raw json.RawMessage // the encoded record; nil if it is not stored yet
+	mu      sync.Mutex
+	decoded []catalog.Model // sorted by name
 }
 
-func (s *Serving) decode(raw json.RawMessage) (def storedModel, err error) {
-	if err := json.Unmarshal(raw, &def); err != nil {
-		return def, err
+// all reads the stored models. The caller must not modify them.
+func (st *store) all() []catalog.Model {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	served := st.Loop.ServedModels()
+	same := len(served) == len(st.decoded)
+	for i := 0; same && i < len(served); i++ {
+		same = bytes.Equal(served[i].Model, st.decoded[i].Raw)
 	}
-	def.ModelSpec.User = def.UserName
-	for i := range def.History {
-		d := &def.History[i].Definition
-		d.ModelSpec.User = d.UserName
+	if same {
+		return st.decoded
 	}
-	if def.History == nil {
-		if def.History, err = migrateHistory(raw); err != nil {
-			return def, err
+	all := make([]catalog.Model, 0, len(served))
+	// Both lists are sorted by name. Walk them together, and decode only the definitions that have changed.
+	old := st.decoded
+	for _, f := range served {
+		for len(old) > 0 && old[0].Name < f.Name {
+			old = old[1:]
+		}
+		if len(old) > 0 && bytes.Equal(old[0].Raw, f.Model) {
+			all = append(all, old[0])
+		} else if def, err := catalog.Decode(f.Model); err == nil {
+			if def.SealedKey != nil {
+				def.Key = st.keys.open(def.SealedKey)
+			}
+			all = append(all, def)
 		}
 	}
-	def.raw = raw
-	if def.SealedKey != nil {
-		def.Key = s.keys.open(def.SealedKey)
-	}
-	return def, nil
+	st.decoded = slices.Clip(all)
+	return st.decoded
 }
 
-func findByName(all []storedModel, name string) *storedModel {
-	for i := range all {
-		if all[i].Name == name {
-			return &all[i]
-		}
-	}
-	return nil
-}
+func now() work.Time { return work.TimeOf(time.Now()) }
 
 // newStored makes a candidate for the next revision of a model. old is nil for a new one.
-func newStored(spec apitype.ModelSpec, user *work.User, old *storedModel) storedModel {
-	def := storedModel{
-		definition: definition{ModelSpec: spec, ReadsWrappers: true, User: user, Revision: rand.Text()},
+func newStored(spec apitype.ModelSpec, user *work.User, old *catalog.Model) catalog.Model {
+	def := catalog.Model{
+		Definition: catalog.Definition{ModelSpec: spec, ReadsWrappers: true, User: user, Revision: rand.Text()},
 		Created:    time.Now().UTC().Truncate(time.Second),
 		Key:        rand.Text(),
 	}
@@ -77,36 +82,24 @@ func configuredError(name string) error {
 	return work.Conflictf("model %s is defined in the server's configuration file: change it there, and send the server SIGHUP", name)
 }
 
-func (s *Serving) save(ctx context.Context, def storedModel) error {
-	if err := s.EnsureTenant(ctx); err != nil {
+func (st *store) save(ctx context.Context, def catalog.Model) error {
+	if err := st.ensureTenant(ctx); err != nil {
 		return err
 	}
 	if def.SealedKey == nil {
-		def.SealedKey = s.keys.seal(def.Key)
+		def.SealedKey = st.keys.seal(def.Key)
 	}
-	def.UserName = def.ModelSpec.User
-	def.History = def.History.Amend(def.History.Latest().Number, definition{})
-	for i := range def.History {
-		d := &def.History[i].Definition
-		d.UserName = d.ModelSpec.User
-	}
-	def.Key = "" // Only the encrypted key is stored.
-	b, err := json.Marshal(def)
-	const maxBytes = 256 << 10 // The whole record is written with each measurement, so long scripts get a shorter history.
-	for n := len(def.History); n > 1 && len(b) > maxBytes; n-- {
-		def.History = def.History.DropOldest()
-		b, err = json.Marshal(def)
-	}
+	b, err := catalog.Encode(def)
 	if err != nil {
 		return err
 	}
-	_, err = s.Loop.Apply(ctx, engine.SetModelDefinition{Name: def.Name, Model: b})
+	_, err = st.Loop.Apply(ctx, engine.SetModelDefinition{Name: def.Name, Model: b})
 	return err
 }
 
-// EnsureTenant creates the tenant that owns the workers and their secrets, unless it exists.
-func (s *Serving) EnsureTenant(ctx context.Context) error {
-	t, exists := s.Loop.Auth().Tenants[WorkerTenant]
+// ensureTenant creates the tenant that owns the workers and their secrets, unless it exists.
+func (st *store) ensureTenant(ctx context.Context) error {
+	t, exists := st.Loop.Auth().Tenants[WorkerTenant]
 	if !exists {
 		t = work.Tenant{Name: WorkerTenant, Source: work.FromServer}
 	}
@@ -120,47 +113,50 @@ func (s *Serving) EnsureTenant(ctx context.Context) error {
 			WorkerTenant, t.Owner)
 	}
 	t.Owner = tenantOwner
-	_, err := s.Loop.Apply(ctx, engine.SetTenant{Tenant: t})
+	_, err := st.Loop.Apply(ctx, engine.SetTenant{Tenant: t})
 	return err
 }
 
-// Remove deletes a model. Its engines stop once their requests have finished.
-func (s *Serving) Remove(ctx context.Context, name string) error {
-	defer s.syncEndpoint()
-	s.changeMu.Lock()
-	defer s.changeMu.Unlock()
-	for _, def := range s.storedModels() {
-		if def.Base == name {
-			return work.Conflictf("model %s is the base of adapter %s: remove that first", name, def.Name)
-		}
-		if def.Name == name && def.FromConfig {
-			return configuredError(name)
-		}
-	}
-	return s.deleteModel(ctx, name)
-}
-
-func (s *Serving) deleteModel(ctx context.Context, name string) error {
-	_, err := s.Loop.Apply(ctx, engine.SetModelDefinition{Name: name}) // Without a definition, this deletes the model.
+func (st *store) deleteModel(ctx context.Context, name string) error {
+	_, err := st.Loop.Apply(ctx, engine.SetModelDefinition{Name: name}) // Without a definition, this deletes the model.
 	if err == nil {
-		s.usage.archiveModel(name)
+		st.onDelete(name)
 	}
 	return err
 }
 
 // amend saves a model if edit reports that it has changed it.
-func (s *Serving) amend(name string, edit func(*storedModel) bool) {
-	s.changeMu.Lock()
-	defer s.changeMu.Unlock()
-	old := findByName(s.storedModels(), name)
+func (st *store) amend(name string, edit func(*catalog.Model) bool) {
+	st.changeMu.Lock()
+	defer st.changeMu.Unlock()
+	old := catalog.Find(st.all(), name)
 	if old == nil {
 		return
 	}
 	if def := *old; edit(&def) {
 		ctx, cancel := context.WithTimeout(context.Background(), filesTimeout)
 		defer cancel()
-		if err := s.save(ctx, def); err != nil {
-			s.Log.Warn("cannot store what was learned about a model", "model", name, "err", err)
+		if err := st.save(ctx, def); err != nil {
+			st.Log.Warn("cannot store what was learned about a model", "model", name, "err", err)
 		}
 	}
+}
+
+func (st *store) saveAll(ctx context.Context, updates []catalog.Model) error {
+	const batchSize = 64 // Concurrent saves share a journal commit.
+	for batch := range slices.Chunk(updates, batchSize) {
+		if err := st.ensureTenant(ctx); err != nil {
+			return err
+		}
+		errs := make([]error, len(batch))
+		var saves sync.WaitGroup
+		for i, def := range batch {
+			saves.Go(func() { errs[i] = st.save(ctx, def) })
+		}
+		saves.Wait()
+		if err := cmp.Or(errs...); err != nil {
+			return err
+		}
+	}
+	return nil
 }

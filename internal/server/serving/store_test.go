@@ -10,6 +10,7 @@ import (
 
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/models/catalog"
 	"github.com/gpupool/gpupool/internal/models/endpoint"
 	"github.com/gpupool/gpupool/internal/models/modelfile/modelfiletest"
 	"github.com/gpupool/gpupool/internal/site/unittest"
@@ -42,7 +43,7 @@ func TestUpdateKeepsTheRest(t *testing.T) {
 	if err := s.Update(t.Context(), spec.Name, apitype.ModelUpdate{Fields: []string{"parallel"}, Spec: apitype.ModelSpec{Parallel: 4}}, nil); err != nil {
 		t.Fatal(err)
 	}
-	k := s.storedModels()[0]
+	k := s.store.all()[0]
 	if changed := k.Diff(spec); !slices.Equal(changed, []string{"parallel"}) {
 		t.Errorf("changed %v", changed)
 	}
@@ -59,14 +60,14 @@ func TestEachConfiguredModelStandsAlone(t *testing.T) {
 	o.ConfigModels = []apitype.ModelSpec{model("kept", "sleep"), model("old", "sleep")}
 	s, nobodys := New(o), model("nobodys", "sleep")
 	nobodys.User = "no-such-user"
-	must(t, s.applyConfigured(t.Context()))
+	must(t, s.reloader.applyConfigured(t.Context()))
 	changed, removed, err := s.Reload(t.Context(), []apitype.ModelSpec{model("kept", late), model("new", "sleep"), nobodys})
 	must(t, err)
 	unittest.Equal(t, "changed, removed and served", slices.Concat(changed, removed, s.described("kept").Command), []string{"new", "old", "sleep"})
 	unittest.Contains(t, "reason", s.Models("", true)[0].Reason, late)
 	unittest.Contains(t, "reason", s.Models("", true)[2].Reason, "no-such-user")
 	must(t, os.WriteFile(late, nil, 0o700))
-	s.retryProblems(t.Context())
+	s.reloader.retryProblems(t.Context())
 	unittest.Equal(t, "once it is installed", s.Models("", true)[0].Reason+s.described("kept").Command[0], late)
 }
 
@@ -95,24 +96,24 @@ func TestPutRefusesConflictsAndMisfits(t *testing.T) {
 
 func TestChangesKeepTheEngineKey(t *testing.T) {
 	s := servingWith(t, commandModel("m"))
-	first := s.storedModels()[0]
+	first := s.store.all()[0]
 	update := apitype.ModelUpdate{Fields: []string{"command"}, Spec: commandModel("m", "1")}
 	unittest.Contains(t, "unknown model", s.Update(t.Context(), "absent", update, nil), "not found")
 	must(t, s.Update(t.Context(), "m", update, nil))
-	unittest.Equal(t, "a new command gets a new revision", s.storedModels()[0].Revision != first.Revision, true)
-	current, err := s.compareAndSave(t.Context(), &first, first, causeSet)
+	unittest.Equal(t, "a new command gets a new revision", s.store.all()[0].Revision != first.Revision, true)
+	current, err := s.compareAndSave(t.Context(), &first, first, catalog.CauseSet)
 	must(t, err)
 	unittest.Equal(t, "a change of a stale version is stored", current, false)
 	must(t, s.Put(t.Context(), commandModel("m"), nil))
-	unittest.Equal(t, "key", s.storedModels()[0].Key, first.Key)
+	unittest.Equal(t, "key", s.store.all()[0].Key, first.Key)
 }
 
 func TestConfiguredModelsAreReadOnly(t *testing.T) {
 	s, base := servingWith(t), vllmModel(t, "base", modelfiletest.Tiny())
 	_, _, err := s.Reload(t.Context(), []apitype.ModelSpec{base})
 	must(t, err)
-	unittest.Equal(t, "models stored by a standby", len(s.storedModels()), 0)
-	must(t, s.applyConfigured(t.Context()))
+	unittest.Equal(t, "models stored by a standby", len(s.store.all()), 0)
+	must(t, s.reloader.applyConfigured(t.Context()))
 	for _, err := range []error{s.Put(t.Context(), base, nil), s.Check(t.Context(), base, nil), s.Remove(t.Context(), "base")} {
 		unittest.Contains(t, "change", err, "defined in the server's configuration file")
 	}
@@ -126,15 +127,15 @@ func TestConfiguredModelsAreReadOnly(t *testing.T) {
 	var log strings.Builder
 	s.Log = slog.New(slog.NewTextHandler(&log, nil))
 	must(t, os.Remove(base.Command[0]))
-	s.warnUnstartable(t.Context())
+	s.reloader.warnUnstartable(t.Context())
 	unittest.Contains(t, "log", &log, `will probably not start" model=base`)
 }
 
 func TestMeasurementsAccumulate(t *testing.T) {
 	s := servingWith(t, commandModel("m"))
 	for _, l := range []endpoint.LearnedMemory{{MeasuredMiB: 500}, {MaxKVMiB: 10, OOMDeviceMiB: 900}} {
-		s.storeLearned(memoryUpdate{"removed", 1, learnedRecord{LearnedMemory: l}})
-		s.storeLearned(memoryUpdate{"m", 1, learnedRecord{LearnedMemory: l}})
+		s.storeLearned(memoryUpdate{"removed", 1, catalog.Learned{LearnedMemory: l}})
+		s.storeLearned(memoryUpdate{"m", 1, catalog.Learned{LearnedMemory: l}})
 	}
-	unittest.Equal(t, "stored", s.storedModels()[0].Learned.LearnedMemory, endpoint.LearnedMemory{MeasuredMiB: 500, OOMDeviceMiB: 900})
+	unittest.Equal(t, "stored", s.store.all()[0].Learned.LearnedMemory, endpoint.LearnedMemory{MeasuredMiB: 500, OOMDeviceMiB: 900})
 }

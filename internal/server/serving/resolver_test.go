@@ -38,7 +38,7 @@ func vllmModel(t *testing.T, name string, spec modelfiletest.Spec, options ...st
 }
 
 func (s *Serving) described(name string) *resolvedModel {
-	return s.propose(nil, s.storedModels()).models[name]
+	return s.resolver.propose(nil, s.store.all()).models[name]
 }
 
 func TestModelsKeepOffGPUsThatAreTooSmall(t *testing.T) {
@@ -74,17 +74,17 @@ func TestLessonsOutliveTheServerButNotTheCommand(t *testing.T) {
 	s, spec := New(o), vllmModel(t, "m", modelfiletest.Tiny())
 	must(t, s.Put(t.Context(), spec, nil))
 	s.described("m").OnMemoryLearned(endpoint.LearnedMemory{MinKVMiB: 20 << 10, MeasuredMiB: 5000, KVDemandTokens: 200_000})
-	s.storeLearned(<-s.memoryUpdates)
+	s.storeLearned(<-s.resolver.memoryUpdates)
 
 	s = New(o)
 	d := s.described("m")
 	if d.Memory.MinKVMiB != 20<<10 || d.Memory.KVDemandTokens != 200_000 || !strings.Contains(learnedText(d.learnedMemory), "a KV cache of 20.0 GiB") {
 		t.Errorf("after a restart: got %+v", d.Memory)
 	}
-	if d.OnMemoryLearned(endpoint.LearnedMemory{MinKVMiB: 20 << 10, MeasuredMiB: 5010, KVDemandTokens: 150_000}); len(s.memoryUpdates) > 0 {
+	if d.OnMemoryLearned(endpoint.LearnedMemory{MinKVMiB: 20 << 10, MeasuredMiB: 5010, KVDemandTokens: 150_000}); len(s.resolver.memoryUpdates) > 0 {
 		t.Error("a measurement that hardly differs would be stored")
 	}
-	if d.OnMemoryLearned(endpoint.LearnedMemory{KVDemandTokens: 50_000}); len(s.memoryUpdates) == 0 {
+	if d.OnMemoryLearned(endpoint.LearnedMemory{KVDemandTokens: 50_000}); len(s.resolver.memoryUpdates) == 0 {
 		t.Error("a load that has fallen to a quarter would not be stored")
 	}
 	spec.Command = append(spec.Command, "--max-model-len", "64")
@@ -105,16 +105,16 @@ func TestEngineKeysAreNotInTheJournal(t *testing.T) {
 	_, err := o.Loop.Apply(t.Context(), engine.SetModelDefinition{Name: "old", Model: json.RawMessage(`{"name":"old","command":["sleep"],"key":"CLEARTEXT"}`)})
 	must(t, err)
 	s := New(o)
-	must(t, s.applyConfigured(t.Context()))
+	must(t, s.reloader.applyConfigured(t.Context()))
 	must(t, s.Put(t.Context(), apitype.ModelSpec{Name: "new", Command: []string{"sleep"}}, nil))
-	for _, k := range s.storedModels() {
-		if k.Key == "" || bytes.Contains(k.raw, []byte(k.Key)) || k.Name == "old" && k.Key != "CLEARTEXT" {
-			t.Errorf("the key %q is stored as %s", k.Key, k.raw)
+	for _, k := range s.store.all() {
+		if k.Key == "" || bytes.Contains(k.Raw, []byte(k.Key)) || k.Name == "old" && k.Key != "CLEARTEXT" {
+			t.Errorf("the key %q is stored as %s", k.Key, k.Raw)
 		}
 	}
 	for token, same := range map[string]bool{"shared": true, "another": false} {
 		o.Machine.DataDir = dataDir(token)
-		if key := New(o).storedModels()[0].Key; key == "" || (key == s.storedModels()[0].Key) != same {
+		if key := New(o).store.all()[0].Key; key == "" || (key == s.store.all()[0].Key) != same {
 			t.Errorf("a server with the admin token %q has the key %q", token, key)
 		}
 	}
@@ -176,8 +176,8 @@ func TestCheckStoresNothing(t *testing.T) {
 	s, spec := New(host(t)), vllmModel(t, "m", modelfiletest.Tiny())
 	must(t, s.Check(t.Context(), spec, nil))
 	spec.Dir = "/absent"
-	if err := s.Check(t.Context(), spec, nil); err == nil || len(s.storedModels()) > 0 {
-		t.Errorf("got %v and %d models", err, len(s.storedModels()))
+	if err := s.Check(t.Context(), spec, nil); err == nil || len(s.store.all()) > 0 {
+		t.Errorf("got %v and %d models", err, len(s.store.all()))
 	}
 }
 

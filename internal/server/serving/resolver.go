@@ -3,23 +3,33 @@ package serving
 import (
 	"bytes"
 	"cmp"
+	"context"
 	"encoding/json"
 	"errors"
 	"maps"
 	"slices"
 	"strings"
 	"sync"
+	"time"
 
+	"github.com/gpupool/gpupool/internal/models/catalog"
 	"github.com/gpupool/gpupool/internal/models/cost"
 	"github.com/gpupool/gpupool/internal/models/engine"
 	"github.com/gpupool/gpupool/internal/models/revision"
 )
 
-// catalogue caches each model's decoded definition and its resolved form (the properties derived from it, such as its
-// memory needs), so that changing one model does not reprocess the others. The values that it returns are immutable.
-type catalogue struct {
+// resolver derives from a stored model what the endpoint needs, such as its memory, and checks that it can be served. It
+// caches the results, so that changing one model does not reprocess the others. The values that it returns are immutable.
+type resolver struct {
+	*Options
+	pool          *workerPool
+	keys          keyCipher
+	files         *fileReader
+	pastRequests  func(model string) int64
+	captureSlots  chan struct{} // semaphore
+	memoryUpdates chan memoryUpdate
+
 	mu       sync.Mutex
-	stored   []storedModel // sorted by name
 	resolved map[string]*cacheEntry
 	pass     int // counts the calls of resolveAll
 }
@@ -29,7 +39,7 @@ type cacheEntry struct {
 	pass    int // the last pass that included it
 	raw     json.RawMessage
 	base    *resolvedModel // the base model, if this is a LoRA adapter
-	partial *resolvedModel // the result of Serving.resolve
+	partial *resolvedModel // the result of resolver.resolve
 	err     error
 
 	// sized extends partial with the parts that depend on other models and on the pool. The fields after it are the
@@ -41,36 +51,6 @@ type cacheEntry struct {
 	fleet         string // fingerprint of the pools' GPU models
 }
 
-// storedModels reads the stored models. The caller must not modify them.
-func (s *Serving) storedModels() []storedModel {
-	c := &s.catalogue
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	served := s.Loop.ServedModels()
-	same := len(served) == len(c.stored)
-	for i := 0; same && i < len(served); i++ {
-		same = bytes.Equal(served[i].Model, c.stored[i].raw)
-	}
-	if same {
-		return c.stored
-	}
-	all := make([]storedModel, 0, len(served))
-	// Both lists are sorted by name. Walk them together, and decode only the definitions that have changed.
-	old := c.stored
-	for _, f := range served {
-		for len(old) > 0 && old[0].Name < f.Name {
-			old = old[1:]
-		}
-		if len(old) > 0 && bytes.Equal(old[0].raw, f.Model) {
-			all = append(all, old[0])
-		} else if def, err := s.decode(f.Model); err == nil {
-			all = append(all, def)
-		}
-	}
-	c.stored = slices.Clip(all)
-	return c.stored
-}
-
 // resolveAll resolves the usable models, and returns an error for each of the others. It does not wait for
 // files.
 //
@@ -78,12 +58,11 @@ func (s *Serving) storedModels() []storedModel {
 // stages, each of which is cached. The first resolves each model's definition (cacheEntry.partial), and collects the
 // LoRA settings that each base model needs. The second sizes each model for those settings and the pool's GPUs
 // (cacheEntry.sized).
-func (s *Serving) resolveAll(all []storedModel) (models []*resolvedModel, unusable map[string]error) {
-	c := &s.catalogue
-	fleet := s.Loop.FleetFingerprint()
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.pass++
+func (rs *resolver) resolveAll(all []catalog.Model) (models []*resolvedModel, unusable map[string]error) {
+	fleet := rs.Loop.FleetFingerprint()
+	rs.mu.Lock()
+	defer rs.mu.Unlock()
+	rs.pass++
 
 	// First stage.
 	unusable = map[string]error{}
@@ -97,12 +76,12 @@ func (s *Serving) resolveAll(all []storedModel) (models []*resolvedModel, unusab
 			}
 			var base *resolvedModel
 			// The base must be among the models of this call, be usable, and not be an adapter itself.
-			if b := c.resolved[def.Base]; b != nil && b.pass == c.pass && b.err == nil && b.partial.Base == "" {
+			if b := rs.resolved[def.Base]; b != nil && b.pass == rs.pass && b.err == nil && b.partial.Base == "" {
 				base = b.partial
 			}
-			entry := s.refresh(c.resolved[def.Name], def, base)
-			entry.pass = c.pass
-			c.resolved[def.Name] = entry
+			entry := rs.refresh(rs.resolved[def.Name], def, base)
+			entry.pass = rs.pass
+			rs.resolved[def.Name] = entry
 			if entry.err != nil {
 				unusable[def.Name] = entry.err
 				continue
@@ -121,14 +100,14 @@ func (s *Serving) resolveAll(all []storedModel) (models []*resolvedModel, unusab
 	for i, entry := range usable {
 		var base *resolvedModel
 		if entry.base != nil {
-			base = c.resolved[entry.base.Name].sized
+			base = rs.resolved[entry.base.Name].sized
 		}
 		lora := loras[entry.partial.Name]
 		adaptersChanged := entry.lora.Rank != lora.Rank || !slices.Equal(entry.lora.All, lora.All) || entry.triesAdapters != triesAdapters[entry.partial.Name]
-		if entry.sized == nil || entry.fleet != fleet || s.pool.hostsChanged(entry.sized, hostsByClass) || entry.sizedBase != base || adaptersChanged {
+		if entry.sized == nil || entry.fleet != fleet || rs.pool.hostsChanged(entry.sized, hostsByClass) || entry.sizedBase != base || adaptersChanged {
 			partial := *entry.partial
 			partial.triesAdapters = triesAdapters[partial.Name]
-			entry.sized, entry.triesAdapters = s.sizeForPool(partial, base, lora), partial.triesAdapters
+			entry.sized, entry.triesAdapters = rs.sizeForPool(partial, base, lora), partial.triesAdapters
 			entry.sizedBase = base
 			entry.lora = lora
 			entry.fleet = fleet
@@ -139,12 +118,12 @@ func (s *Serving) resolveAll(all []storedModel) (models []*resolvedModel, unusab
 }
 
 // prune forgets the models that were removed or refused.
-func (c *catalogue) prune() {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if len(c.resolved) > len(c.stored) {
-		maps.DeleteFunc(c.resolved, func(name string, _ *cacheEntry) bool {
-			_, found := slices.BinarySearchFunc(c.stored, name, func(def storedModel, name string) int {
+func (rs *resolver) prune(stored []catalog.Model) {
+	rs.mu.Lock()
+	defer rs.mu.Unlock()
+	if len(rs.resolved) > len(stored) {
+		maps.DeleteFunc(rs.resolved, func(name string, _ *cacheEntry) bool {
+			_, found := slices.BinarySearchFunc(stored, name, func(def catalog.Model, name string) int {
 				return strings.Compare(def.Name, name)
 			})
 			return !found
@@ -154,13 +133,13 @@ func (c *catalogue) prune() {
 
 // refresh returns entry if the definition, the base model and the file metadata are unchanged, and otherwise resolves
 // the model again.
-func (s *Serving) refresh(entry *cacheEntry, def *storedModel, base *resolvedModel) *cacheEntry {
-	if entry != nil && def.raw != nil && bytes.Equal(entry.raw, def.raw) && entry.base == base {
+func (rs *resolver) refresh(entry *cacheEntry, def *catalog.Model, base *resolvedModel) *cacheEntry {
+	if entry != nil && def.Raw != nil && bytes.Equal(entry.raw, def.Raw) && entry.base == base {
 		// An entry that used no model files cannot go stale.
 		if entry.partial == nil || entry.partial.metadataRead == nil {
 			return entry
 		}
-		r := s.files.current(entry.partial.filesKey)
+		r := rs.files.current(entry.partial.filesKey)
 		// Files are read in the background, and the result is errReading until that is done. The entry is stale if a
 		// newer read has replaced the one that it used, or if that read was pending then and has finished since.
 		if r == entry.partial.metadataRead &&
@@ -168,8 +147,8 @@ func (s *Serving) refresh(entry *cacheEntry, def *storedModel, base *resolvedMod
 			return entry
 		}
 	}
-	entry = &cacheEntry{raw: def.raw, base: base}
-	entry.partial, entry.err = s.resolve(def.served(), base)
+	entry = &cacheEntry{raw: def.Raw, base: base}
+	entry.partial, entry.err = rs.resolve(def.Served(), base)
 	return entry
 }
 
@@ -185,4 +164,18 @@ func withAdapter(lora engine.LoRA, adapter, base *resolvedModel) engine.LoRA {
 	lora.Slots = cost.AdapterSlots
 	lora.Rank = max(lora.Rank, 32, engine.RoundRank(cmp.Or(rank, 64)))
 	return lora
+}
+
+// awaitFiles waits briefly at start-up for the models' file metadata. Serving a model before its size and its adapters'
+// ranks are known could restart its running engines.
+func (rs *resolver) awaitFiles(ctx context.Context, stored []catalog.Model) {
+	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
+	defer cancel()
+	models, _ := rs.resolveAll(stored)
+	for _, d := range models {
+		// metadataRead is the background read of the model's files. It is nil if this server cannot read them.
+		if d.metadataRead != nil && !d.metadataRead.wait(ctx) {
+			return
+		}
+	}
 }

@@ -1,0 +1,46 @@
+package catalog
+
+import (
+	"cmp"
+
+	"github.com/gpupool/gpupool/internal/models/cost"
+	"github.com/gpupool/gpupool/internal/models/endpoint"
+)
+
+// Learned is the stored form of the memory figures that a model's engines have reported.
+type Learned struct {
+	endpoint.LearnedMemory
+	SettingsDigest string `json:"for"` // the figures are valid only for this endpoint.Model.Launch
+}
+
+// Merge returns the figures updated with a newer report. It ignores small changes, because measurements vary slightly
+// each time and every update costs a journal record.
+func (l Learned) Merge(next Learned) Learned {
+	if l.SettingsDigest != next.SettingsDigest {
+		l = Learned{SettingsDigest: next.SettingsDigest}
+	}
+
+	change := next.MeasuredMiB - l.MeasuredMiB
+	if next.MeasuredMiB > cost.NoGPUMiB && max(change, -change) > l.MeasuredMiB/20 { // more than 5 % either way
+		l.MeasuredMiB = next.MeasuredMiB
+	}
+
+	// The load fluctuates constantly, so only a rise by a quarter or a fall by half is stored.
+	const slackTokens = 8 << 10
+	if next.KVDemandTokens > l.KVDemandTokens*5/4+slackTokens || next.KVDemandTokens < l.KVDemandTokens/2-slackTokens {
+		l.KVDemandTokens = next.KVDemandTokens
+	}
+
+	// The engine refused to start with less KV cache than MinKVMiB, and ran out of memory with more than MaxKVMiB. On a
+	// device of OOMDeviceMiB it ran out of memory whatever its KV cache.
+	l.MinKVMiB = max(l.MinKVMiB, next.MinKVMiB)
+	l.CannotSleep = cmp.Or(l.CannotSleep, next.CannotSleep)
+	l.CannotRestOnDisk = cmp.Or(l.CannotRestOnDisk, next.CannotRestOnDisk)
+	l.CopyOnceFailure = cmp.Or(l.CopyOnceFailure, next.CopyOnceFailure)
+	l.MaxKVMiB = next.MaxKVMiB
+	l.OOMDeviceMiB = max(l.OOMDeviceMiB, next.OOMDeviceMiB)
+	if next.OOMDeviceMiB > 0 { // The model moves to a larger GPU, where the KV cache needs no cap.
+		l.MaxKVMiB = 0
+	}
+	return l
+}
