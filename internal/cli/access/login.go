@@ -88,7 +88,7 @@ func (a *app) logIn(ctx context.Context, args []string, tokenFromStdin bool) err
 		return err
 	}
 	// A server on this machine, whether the user's own or the system-wide one, takes precedence over a saved login.
-	if local, err := a.FindServer(); err == nil && local.URL != server && (local.Running || local.Socket == datadir.SystemSocket) {
+	if local, err := a.FindServer(); err == nil && local.URL != server && local.Running {
 		a.PrintErrf("gpupool: commands still go to the server on this machine, unless you export GPUPOOL_SERVER=%s\n", server)
 	}
 	return a.Print(me, func(w io.Writer, _ bool) {

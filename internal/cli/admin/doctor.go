@@ -22,6 +22,8 @@ type DoctorOptions struct {
 	ServeOptions
 	Server string // the server's address; empty means the one that uses the data directory
 	TLS    client.TLS
+
+	OnlyItsServer bool // the data directory was named, so the system-wide server is not meant
 }
 
 // paintLevel colours text with an ANSI code: green for ok, dim for skip, yellow for warn and red for fail.
@@ -65,7 +67,7 @@ Exit codes: 0 if no check fails (there may be warnings), 1 if one does, 2 for a 
 			if err != nil {
 				return err
 			}
-			r, err := a.Doctor(c.Context(), DoctorOptions{ServeOptions: o, Server: a.Flags.Server, TLS: a.FindTLS(datadir.Server{})})
+			r, err := a.Doctor(c.Context(), DoctorOptions{ServeOptions: o, Server: a.Flags.Server, OnlyItsServer: a.NamesDataDir(), TLS: a.FindTLS(datadir.Server{})})
 			if err == nil && runTests {
 				err = a.runGPUTests(c.Context(), &r)
 			}

@@ -115,7 +115,8 @@ are reattached when it starts. SIGHUP reloads the tenants and models of the conf
 				if defaultDir, err := cmdenv.DataDir(""); (err != nil || defaultDir != data) && !systemWide {
 					dataFlag = "--data " + data + " "
 				}
-				if _, err := os.Stat(datadir.SystemSocket); err == nil && !systemWide {
+				takesPrecedence := !systemWide && dataFlag == "" && !a.NamesDataDir()
+				if takesPrecedence && datadir.Listens(datadir.FindSystemSocket()) {
 					a.PrintErrln("gpupool: a system-wide server is already running. Your commands use this new one until you stop it")
 				}
 				exampleFlags := "--gpus 1/7"

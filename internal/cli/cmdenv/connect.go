@@ -112,6 +112,9 @@ func (env *Env) WithClient(f func(ctx context.Context, api *client.Client, args 
 // ExplicitServer returns the address from --server or the environment, or "" if there is none.
 func (env *Env) ExplicitServer() string { return cmp.Or(env.Flags.Server, os.Getenv("GPUPOOL_SERVER")) }
 
+// NamesDataDir reports whether --data or the environment names a data directory. Commands then use only its server.
+func (env *Env) NamesDataDir() bool { return env.Flags.Data != "" || os.Getenv("GPUPOOL_DATA") != "" }
+
 // FindServer returns the server given by --server or $GPUPOOL_SERVER, or else the server of the user's data directory,
 // or else the system-wide server. For a local server, the result includes its Unix socket.
 func (env *Env) FindServer() (datadir.Server, error) {
@@ -134,11 +137,11 @@ func (env *Env) FindServer() (datadir.Server, error) {
 		return datadir.Server{URL: given}, nil //nolint:nilerr // The local server's state does not matter.
 	case err != nil && !notFound: // The record of the user's own server exists, but is unusable.
 		return userServer, err
-	case userServer.Running || env.Flags.Data != "" || os.Getenv("GPUPOOL_DATA") != "":
+	case userServer.Running || env.NamesDataDir():
 		// The user's own server is running, or its data directory was named: use it below.
 	default: // Use the system-wide server, if there is one.
-		if _, err := os.Stat(datadir.SystemSocket); err == nil || errors.Is(err, fs.ErrPermission) {
-			return datadir.Server{URL: DefaultServer, Socket: datadir.SystemSocket}, nil
+		if socket := datadir.FindSystemSocket(); socket != "" {
+			return datadir.Server{URL: DefaultServer, Socket: socket, Running: datadir.Listens(socket)}, nil
 		}
 	}
 	userServer.URL = cmp.Or(userServer.URL, DefaultServer)
@@ -187,7 +190,7 @@ func (env *Env) ExplicitToken() (string, error) {
 // server on this machine.
 func (env *Env) useLogin(server *datadir.Server) (client.Option, error) {
 	named := env.ExplicitServer() != ""
-	local := server.Running || server.Socket == datadir.SystemSocket || env.Flags.Data != "" || os.Getenv("GPUPOOL_DATA") != ""
+	local := server.Running || env.NamesDataDir()
 	if (named && server.Socket != "") || // The named server is on this machine.
 		(!named && local) { // None is named, and one on this machine takes precedence.
 		return nil, nil // No login applies.

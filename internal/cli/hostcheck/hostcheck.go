@@ -57,7 +57,7 @@ func Examine(ctx context.Context, o admin.DoctorOptions, driverRoot string, prob
 		Hardware: probeGPUs,
 		Data:     data,
 		Listen:   o.Config.Server.Listen,
-		Server:   serverCheck(o.Server, data, o.TLS),
+		Server:   serverCheck(o),
 		Journal:  readJournal,
 		Redis:    redisCheck(o.Config.Journal),
 	})
@@ -82,22 +82,20 @@ func inspectServerConfig(ctx context.Context, c config.Config) doctor.Server {
 	return s
 }
 
-// serverCheck returns a health check for the server at url, or else for the last server of the data directory. It
-// returns nil if there is no server.
-func serverCheck(url, dataDir string, tlsFiles client.TLS) func(context.Context) (string, error) {
-	url = cmp.Or(url, os.Getenv("GPUPOOL_SERVER"))
+// serverCheck returns a health check for the named server, or else for the last server of the data directory, or else
+// for the system-wide one. It returns nil if there is no server.
+func serverCheck(o admin.DoctorOptions) func(context.Context) (string, error) {
+	url, tlsFiles := cmp.Or(o.Server, os.Getenv("GPUPOOL_SERVER")), o.TLS
 	socket := ""
 	if path, ok := strings.CutPrefix(url, client.SocketPrefix); ok {
 		socket = path
 	}
 	if url == "" {
-		info, err := datadir.Find(dataDir)
-		_, socketErr := os.Stat(datadir.SystemSocket)
-		if err != nil && socketErr == nil { // The data directory names no server, so use the system-wide one.
-			info = datadir.Server{URL: cmdenv.DefaultServer, Socket: datadir.SystemSocket}
-			err = nil
+		info, err := datadir.Find(o.Config.Server.Data)
+		if err != nil && !o.OnlyItsServer {
+			info = datadir.Server{URL: cmdenv.DefaultServer, Socket: datadir.FindSystemSocket()}
 		}
-		if err != nil {
+		if err != nil && info.Socket == "" {
 			return nil
 		}
 		url, socket = info.URL, info.Socket

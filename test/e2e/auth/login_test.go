@@ -17,6 +17,7 @@ import (
 
 	"github.com/chromedp/chromedp"
 
+	"github.com/gpupool/gpupool/internal/server/datadir"
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 	"github.com/gpupool/gpupool/test/harness"
 )
@@ -26,7 +27,7 @@ func laptop(t *testing.T) func(args ...string) *exec.Cmd {
 	home := t.TempDir()
 	return func(args ...string) *exec.Cmd {
 		cmd := exec.CommandContext(t.Context(), harness.Binary(t), args...)
-		cmd.Env = []string{"HOME=" + home}
+		cmd.Env = []string{"HOME=" + home, datadir.TestSystemSocket + "=" + filepath.Join(home, "none")}
 		return cmd
 	}
 }

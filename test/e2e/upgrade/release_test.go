@@ -93,6 +93,8 @@ func (in *installation) serve(exe string) {
 	in.Start()
 	harness.Until(in.T.Context(), in.T, "the server has started", func() bool {
 		output := in.Log.String()[before:]
+		// Releases up to 0.7.0 mention the system-wide server's socket if they see one.
+		output = strings.ReplaceAll(output, "gpupool: a system-wide server", "")
 		if strings.Contains("\n"+output, "\ngpupool: ") && !strings.Contains(output, "gpupool: warning") {
 			in.T.Fatalf("the server refused to start:\n%s", output)
 		}
