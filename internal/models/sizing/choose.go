@@ -8,12 +8,16 @@ import (
 	"github.com/gpupool/gpupool/internal/models/engine"
 )
 
-// contextStep is the unit, in tokens, of a context that gpupool has shortened.
-const contextStep = 1 << 10
+const (
+	// contextStep is the unit, in tokens, of a context that gpupool has shortened.
+	contextStep = 1 << 10
+	// A context beyond longContext tokens must leave room for severalSleepers, so that five models can share a GPU.
+	longContext, severalSleepers = 32 << 10, 4
+)
 
 // Choose sets the GPU count and the context length of a recipe, from which an engine's command is generated. It takes
 // the fewest GPUs, up to maxGPUs, on which the model is expected to fit with a useful context. It then takes the
-// longest context that fits beside one sleeping engine. Of in.Options only WeightBits is used.
+// longest context that leaves room for sleeping engines. Of in.Options only WeightBits is used.
 func (in Input) Choose(r engine.Recipe, deviceMiB int64, maxGPUs int) engine.Recipe {
 	if in.Kind.SplitsLayers { // Its command is the same on any GPUs; see Spread.
 		return r
@@ -38,8 +42,10 @@ func (in Input) Choose(r engine.Recipe, deviceMiB int64, maxGPUs int) engine.Rec
 
 		r.ContextMayNotFit = !m.Fits(deviceMiB)
 		if in.Kind.MustFitGPU && o.AutoContext && o.KVTokens == 0 { // The command fixes neither the context nor its cache.
+			besideOne := min(in.LongestContext(deviceMiB, m.AsleepMiB()), longContext)
+			besideSeveral := in.LongestContext(deviceMiB, severalSleepers*m.AsleepMiB())
 			// Where no useful context leaves room for a sleeper, nothing is gained by a short one.
-			m.ContextTokens = cmp.Or(in.longestContext(deviceMiB, m.AsleepMiB()), in.longestContext(deviceMiB, 0), m.ContextTokens)
+			m.ContextTokens = cmp.Or(max(besideOne, besideSeveral), in.LongestContext(deviceMiB, 0), m.ContextTokens)
 		}
 
 		// Set the context only if it was shortened, and the estimate is reliable. KV.Unknown names any feature of the
@@ -52,8 +58,8 @@ func (in Input) Choose(r engine.Recipe, deviceMiB int64, maxGPUs int) engine.Rec
 	return r
 }
 
-// longestContext returns the longest useful context that leaves spareMiB of each GPU free, or 0 if there is none.
-func (in Input) longestContext(deviceMiB, spareMiB int64) int {
+// LongestContext returns the longest useful context that leaves spareMiB of each GPU free, or 0 if there is none.
+func (in Input) LongestContext(deviceMiB, spareMiB int64) int {
 	fits := func(tokens int) bool {
 		in.Options.ContextTokens, in.Options.AutoContext = tokens, false
 		m := in.Estimate(deviceMiB)

@@ -18,7 +18,8 @@ func TestChoose(t *testing.T) {
 		gpus, context         int
 	}{
 		{"the full context leaves room", 15, 80, 1, 0},
-		{"the full context would fit, but no sleeper", 15, 37, 1, 124928},
+		{"the full context would fit, but no sleepers", 15, 37, 1, 81920},
+		{"32k tokens need room for only one sleeper", 15, 27, 1, 32768},
 		{"a small GPU", 15, 24, 1, 22528},
 		{"no context leaves room for a sleeper", 18, 24, 1, 12288},
 		{"the weights need two GPUs", 100, 80, 2, 0},

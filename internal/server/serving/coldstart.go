@@ -79,10 +79,23 @@ func (s *Serving) coldStartWarnings(pool string, all []*resolvedModel) (warnings
 	eachMiB := asleepMiB(s.endpoint.Ledgers(), sleepers...)
 	if sleepersPerGPU := (shards - 1) / gpus; sleepersPerGPU*eachMiB > leastFreeMiB {
 		warnings = append(warnings, fmt.Sprintf("some switches will be cold starts: model %s leaves %s of its GPU, "+
-			"and the models that sleep there keep %d × %s. Shorten its context (%s), use quantised weights (--fp8) or add GPUs",
-			tightest.Name, gib(leastFreeMiB), sleepersPerGPU, gib(eachMiB), tightest.kind.ContextOption))
+			"and the models that sleep there keep %d × %s. %s",
+			tightest.Name, gib(leastFreeMiB), sleepersPerGPU, gib(eachMiB), tightest.howToLeave(sleepersPerGPU*eachMiB)))
 	}
 	return warnings
+}
+
+// howToLeave advises on making a model leave some memory of its GPU free.
+func (rm *resolvedModel) howToLeave(spareMiB int64) string {
+	if rm.Memory.UserGPUMemoryFraction > 0 || rm.Memory.UserKVMiB > 0 {
+		return "Lower its memory flag or leave that out, or add GPUs"
+	}
+	tokens := rm.sizing().LongestContext(rm.largestDevice.sliceMiB, spareMiB)
+	if tokens == 0 || tokens >= rm.Memory.ContextTokens {
+		return "Use quantised weights (--fp8) or add GPUs"
+	}
+	return fmt.Sprintf("Shorten its context (gpupool models set %s -- %s %d), use quantised weights (--fp8) or add GPUs",
+		rm.Name, rm.kind.ContextOption, tokens)
 }
 
 // asleepMiB is the mean memory that models keep on each GPU while asleep. The ledgers have the measurement once an

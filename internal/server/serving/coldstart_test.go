@@ -22,7 +22,7 @@ func TestColdStartsAreAnnounced(t *testing.T) {
 		"little host memory":    {4, 64, "8K", "of host memory to sleep, and it has 64.0 GiB"},
 		"no room for copies":    {4, 64, "8K", "some wakes will read from disk: the models"},
 		"no room for processes": {4, 8, "8K", "some switches will be cold starts: the models"},
-		"a long context":        {4, 512, "280K", "Shorten its context (--max-model-len)"},
+		"a long context":        {4, 512, "280K", "Shorten its context (gpupool models set 0 -- --max-model-len "},
 	} {
 		o := host(t)
 		o.DefaultPool, o.HostMiB = "main", c.hostGiB<<10
