@@ -51,3 +51,11 @@ func TestRefusalIsAFaultOnlyIfItWouldRepeat(t *testing.T) {
 		unittest.Equal(t, err.Error(), c.Shortage("class").Fault, want)
 	}
 }
+
+func TestQueuedWorkerOfARemovedModelIsCancelled(t *testing.T) {
+	pool := &listedPool{workers: []Worker{{ID: 7, Class: "gone"}}}
+	c := New(schedule.New(schedule.Config{}), pool)
+	c.PoolChanged()
+	c.Step(1, schedule.ModelsChanged{})
+	unittest.Equal(t, "calls", pool.calls, []string{"cancel 7"})
+}

@@ -93,6 +93,9 @@ func (c *Controller) Shortage(name string) Shortage { return c.class(name).Short
 func (c *Controller) provisionAll() {
 	c.stale, c.retryAt = false, 0
 	workers := c.pool.Workers()
+	for _, w := range workers { // Its model may have been removed while no server ran. Its class then wants no worker.
+		c.class(w.Class)
+	}
 	for _, name := range slices.Sorted(maps.Keys(c.classes)) {
 		cl := c.classes[name]
 		c.provision(name, cl, workers)
