@@ -35,7 +35,7 @@ type ModelSpec struct {
 	Adapter string `json:"adapter,omitempty" yaml:"adapter,omitempty" format:"no-zero" maxLength:"4096" doc:"For a LoRA adapter: the absolute path of its PEFT directory or GGUF file"`
 
 	Pinned    bool     `json:"pinned,omitempty" yaml:"pinned,omitempty" doc:"Keep it awake"`
-	Copies    int      `json:"copies,omitempty" yaml:"copies,omitempty" minimum:"0" maximum:"1000" doc:"Replicas that may be awake at a time; default 1"`
+	Copies    int      `json:"copies,omitempty" yaml:"copies,omitempty" minimum:"0" maximum:"1000" doc:"Replicas that may be awake at a time; default: min_copies, or else 1"`
 	MinCopies int      `json:"min_copies,omitempty" yaml:"min_copies,omitempty" minimum:"0" maximum:"1000" doc:"Replicas that are always awake; at most copies"`
 	Parallel  int      `json:"parallel,omitempty" yaml:"parallel,omitempty" minimum:"0" maximum:"100000" doc:"Concurrent requests for each replica; default: the engine's own limit"`
 	Tenants   []string `json:"tenants,omitempty" yaml:"tenants,omitempty" maxItems:"1000" doc:"Tenants that may use it; default: all. A model that is added again keeps its tenants unless this is given"`
@@ -78,6 +78,8 @@ type Model struct {
 	Base    string       `json:"base,omitempty" doc:"For a LoRA adapter: its base model"`
 	Fit     *ModelFit    `json:"fit,omitempty" doc:"Expected memory needs of the model, and which models can share a GPU with it. Returned only to operators and admins, and not in lists"`
 	Fixed   bool         `json:"fixed,omitempty" doc:"It is defined in the configuration file, and changed there"`
+
+	Problem string `json:"problem,omitempty" doc:"Why its entry in the configuration file is not in effect; for operators and admins"`
 
 	AliasOf       string `json:"alias_of,omitempty" doc:"For the entry of an alias: the model that it names"`
 	ContextLength int    `json:"context_length,omitempty" doc:"In tokens, if known"`

@@ -19,12 +19,15 @@ import (
 // CheckForm validates a spec without a server. It must describe either a model with an engine or a LoRA adapter,
 // and its values must be well formed.
 func (s ModelSpec) CheckForm() error {
-	if s.MinCopies > max(s.Copies, 1) {
-		return fmt.Errorf("expected min_copies to be at most copies (%d), got %d", max(s.Copies, 1), s.MinCopies)
+	if s.MinCopies > s.MaxCopies() {
+		return fmt.Errorf("expected min_copies to be at most copies (%d), got %d", s.MaxCopies(), s.MinCopies)
 	}
 	_, badTimeout := s.Timeouts()
 	return cmp.Or(s.checkNames(), s.checkKind(), s.checkEngine(), s.checkNodeSelector(), s.checkParams(), badTimeout)
 }
+
+// MaxCopies returns Copies, or its default: MinCopies, and at least 1.
+func (s ModelSpec) MaxCopies() int { return max(cmp.Or(s.Copies, s.MinCopies), 1) }
 
 // StaysAwake reports whether the model is pinned, or has a minimum of replicas.
 func (s ModelSpec) StaysAwake() bool { return s.Pinned || s.MinCopies > 0 }

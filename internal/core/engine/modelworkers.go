@@ -135,19 +135,39 @@ func (e *Engine) GPUsInSight(worker work.TaskID) bool {
 }
 
 func (e *Engine) inSight(t *Task) bool {
-	const patience = 5 * time.Minute
 	p, own := t.pool, t.Reservation()
 	if own != nil && own.preempts() || e.pools.withinGuarantee(t) || !e.pools.hasFloor(p) || !e.cluster.Feasible(p.Name, p.requestOf(t), true /* onlyUsable */) {
 		return true
 	}
-	defer e.reinstateReservations(p, e.suspendReservations(p.Reservations))
+	return e.workerFitsWithout(t, func(l *Lease) bool { return l.task.IsModelWorker() || e.leavesForModels(l) })
+}
+
+// TasksWillMakeRoom is GPUsInSight for a worker to which no other model worker will give way.
+func (e *Engine) TasksWillMakeRoom(worker work.TaskID) bool {
+	t := e.tasks[worker]
+	if t == nil || !t.IsQueued() || t.Spec.Request.NeedsNoGPU() {
+		return true
+	}
+	if own := t.Reservation(); own != nil && own.preempts() {
+		return true
+	}
+	isGuaranteed := e.pools.withinGuarantee(t)
+	return e.workerFitsWithout(t, func(l *Lease) bool { return !l.task.IsModelWorker() && (isGuaranteed || e.leavesForModels(l)) })
+}
+
+func (e *Engine) workerFitsWithout(t *Task, leaves func(*Lease) bool) bool {
+	defer e.reinstateReservations(t.pool, e.suspendReservations(t.pool.Reservations))
 	defer e.placer.hideForbidden(t)()
-	_, ok := e.placer.fitWithout(t, func(l *Lease) bool {
-		left := e.predictor.timeLeft(l.task)
-		return l.task.IsModelWorker() || l.task.Loan == floorLoan || e.borrows(l) ||
-			e.latestReleaseTime(l.task) < e.now.Add(patience) || left.HasEvidence() && left.P90 < patience
-	})
+	_, ok := e.placer.fitWithout(t, leaves)
 	return ok
+}
+
+// leavesForModels reports whether a lease can be preempted for a model worker, or ends while a request still waits.
+func (e *Engine) leavesForModels(l *Lease) bool {
+	const patience = 5 * time.Minute
+	left := e.predictor.timeLeft(l.task)
+	endsSoon := e.latestReleaseTime(l.task) < e.now.Add(patience) || left.HasEvidence() && left.P90 < patience
+	return l.task.Loan == floorLoan || e.borrows(l) || endsSoon
 }
 
 // Leftover returns the request for a pool's next model worker. If no whole GPU is in sight for the first, that is the

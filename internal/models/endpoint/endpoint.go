@@ -87,6 +87,8 @@ type Options struct {
 	// OnTransition and OnTried pass on the scheduler's commands. They must not block, and may be nil.
 	OnTransition func(schedule.Transition)
 	OnTried      func(schedule.RevisionTried)
+	// TasksWillMakeRoom reports whether a queued worker will soon get GPUs that other tasks hold. It may be nil.
+	TasksWillMakeRoom func(worker work.TaskID) bool
 	// Sharing and Autoscaled are those of control.Controller.
 	Sharing    control.Sharing
 	Autoscaled bool
@@ -180,6 +182,7 @@ func (e *Endpoint) Run(ctx context.Context) {
 			e.reportStallTimes()
 			e.advanceDrains()
 			e.refuseWithoutGPUs()
+			e.refuseShutOut()
 			e.control.Poll()
 		}
 		e.flush()

@@ -34,7 +34,8 @@ func (e *Endpoint) awaitLoad(ctx context.Context, t *Ticket) {
 	t.Finish()
 	e.runInLoop(func() {
 		delete(e.loading, t.Model.Name)
-		if err != nil && e.failureByModel[t.Model.Name] == "" {
+		// A pin is reported for as long as it lasts, so it is not kept as a failure.
+		if err != nil && e.failureByModel[t.Model.Name] == "" && e.whyShutOut(t.Model, "") == "" {
 			e.failureByModel[t.Model.Name] = err.Error()
 		}
 	})
@@ -80,10 +81,14 @@ func (e *Endpoint) refuseUnservable() {
 
 // refuseStart ends a request whose model cannot start.
 func (t *Ticket) refuseStart(reason string) {
-	delete(t.e.tickets, t.arrival.Request)
-	t.e.step(schedule.RequestFinished{Request: t.arrival.Request})
 	err := work.Unavailablef("model %s cannot start: %s", t.Model.Name, reason)
 	err.Retry = control.SubmitBackoff
+	t.refuse(err)
+}
+
+func (t *Ticket) refuse(err *work.Error) {
+	delete(t.e.tickets, t.arrival.Request)
+	t.e.step(schedule.RequestFinished{Request: t.arrival.Request})
 	t.respond(reply{err: err})
 }
 

@@ -197,7 +197,7 @@ func (m *Model) schedulerModel() schedule.Model {
 		ParallelFromEngine: m.Parallel == 0 && m.EngineConcurrency > 0,
 		Pinned:             m.Pinned,
 		MinReplicas:        m.MinCopies,
-		MaxReplicas:        m.Copies,
+		MaxReplicas:        m.MaxCopies(),
 		TTFT:               m.TTFTLimit,
 		ITL:                m.ITLLimit,
 		TTL:                t.TTL,

@@ -34,7 +34,7 @@ func (m *Model) hasFixedName() bool {
 			return false
 		}
 		names, _, _ = strings.Cut(strings.TrimSpace(rest), " ")
-	} else if m.Copies > 1 {
+	} else if m.MaxCopies() > 1 {
 		return false
 	}
 	return names != "" && !strings.Contains(names, "PORT") && !strings.Contains(names, "PID")

@@ -51,7 +51,7 @@ func (e *Endpoint) withState(m *Model, s apitype.Model) apitype.Model {
 	s.Cache = e.cacheOf(m.Name)
 	if pending, failure := e.Scheduler.Rollout(m.Name); pending && e.Scheduler.OnlyEvacuates(m.Name) {
 		s.Reason = strings.TrimSuffix("moving off a cordoned GPU: "+cmp.Or(failure, e.Scheduler.RolloutWaits(m.Name)), ": ")
-	} else if pending {
+	} else if pending && !e.Scheduler.OnlyResizes(m.Name) {
 		s.Revision = &apitype.ModelRevision{State: "rolling_out", Failure: failure, Waits: e.Scheduler.RolloutWaits(m.Name)}
 	}
 
@@ -74,6 +74,7 @@ func (e *Endpoint) withState(m *Model, s apitype.Model) apitype.Model {
 	// Report a failure if there is one: of a replica, of the workers of the model's class, of the model, or of its base
 	// model. Otherwise explain why requests are waiting, if any are.
 	s.Reason = cmp.Or(s.Reason, e.control.Shortage(class).Fault, e.failureByModel[m.Name], e.failureByModel[m.Base])
+	s.Reason = cmp.Or(e.whyShutOut(m, ""), s.Reason)
 	switch {
 	case s.Reason != "" || s.Waiting == 0: // There is a failure to report, or no wait to explain.
 	case starting:

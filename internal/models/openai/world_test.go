@@ -198,7 +198,7 @@ func (p *pool) Tasks() (all []endpoint.Task, changed <-chan struct{}) {
 	return all, p.changed
 }
 
-func (p *pool) Submit(_ context.Context, c endpoint.Class) error {
+func (p *pool) Submit(_ context.Context, c endpoint.Submission) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.last++

@@ -32,3 +32,17 @@ func (s *Scheduler) OnlyEvacuates(name string) bool {
 	return m != nil && !m.OnTrial && (m.standby == nil || !isChanged(m.standby)) &&
 		!m.hasEngine(func(e *engine) bool { return e.outdated() && isChanged(e) })
 }
+
+// OnlyResizes reports whether a model's pending rollout merely restarts its present revision with other memory, as when
+// another program has taken some of its GPU.
+func (s *Scheduler) OnlyResizes(name string) bool {
+	m := s.models[name]
+	if m == nil || m.OnTrial {
+		return false
+	}
+	// An engine that splits layers outgrows its GPUs without any change; see lacksLayout.
+	isChanged := func(e *engine) bool {
+		return e.model != m || e.worker.Obsolete || !e.worker.canRun(m) && !m.Memory.SplitsLayers
+	}
+	return (m.standby == nil || !isChanged(m.standby)) && !m.hasEngine(func(e *engine) bool { return e.outdated() && isChanged(e) })
+}

@@ -83,7 +83,7 @@ func (s *modelAPI) visibleModels(ctx context.Context) []apitype.Model {
 		model := &all[i]
 		model.ContextLength = cmp.Or(model.Spec.ContextLength, m.Gateway.ContextLength(model.ID), model.ContextLength)
 		if !c.seesAllTenants() || !c.Role.AtLeast(asOperator) {
-			model.Spec, model.Revision = nil, nil
+			model.Spec, model.Revision, model.Problem = nil, nil, ""
 			// A failure quotes the engine's output, which may hold other tenants' prompts.
 			if model.Reason != "" {
 				model.Reason = "an operator can see why it is not ready"

@@ -17,6 +17,7 @@ type modelMetrics struct {
 	transitions                                *prometheus.CounterVec
 	ttft, interToken                           *prometheus.HistogramVec
 	states, kvUse, prefixHits, gpus, keyExpiry *prometheus.GaugeVec
+	missingCopies, failed, problems            *prometheus.GaugeVec
 	waiting, switches                          prometheus.Gauge
 
 	names labelLimiter // limits the model label; guarded by Metrics.mu
@@ -48,6 +49,10 @@ func (m *Metrics) newModels() *modelMetrics {
 			"Share of prompt tokens that a model's present engines found in their prefix caches.", "model"),
 		gpus: m.gauge("gpupool_model_gpus", "GPUs that model workers hold (held), that the floor keeps empty (kept), that the SLOs need "+
 			"(needed, an estimate), and that the models in use would need packed by memory (static) or each on its own (dedicated).", "placement"),
+		missingCopies: m.gauge("gpupool_model_missing_copies",
+			"Replicas that a model lacks of its min_copies, or of the one that a pin keeps awake.", "model"),
+		failed:    m.gauge("gpupool_model_rollout_failed", "1 while a model's latest change has failed, or its files cannot be prepared.", "model"),
+		problems:  m.gauge("gpupool_model_config_problem", "1 while a model's entry in the configuration file is not in effect.", "model"),
 		keyExpiry: m.gauge("gpupool_key_expiry_seconds", "Time until a tenant's next inference key expires.", "tenant"),
 		waiting:   m.gauge("gpupool_model_requests_waiting", "Model requests queued for an engine.").WithLabelValues(),
 		switches:  m.gauge("gpupool_model_switches", "Model swaps on GPUs since the server started.").WithLabelValues(),
@@ -101,12 +106,14 @@ func (m *Metrics) CountTransition(model string, t apitype.ModelTransition) {
 func (m *Metrics) SetModels(all map[string]apitype.Model, switches uint64) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.models.kvUse.Reset()
-	m.models.prefixHits.Reset()
+	for _, vec := range []*prometheus.GaugeVec{m.models.kvUse, m.models.prefixHits, m.models.missingCopies, m.models.failed, m.models.problems} {
+		vec.Reset()
+	}
 	states, waiting := map[string]int{}, 0
 	for name, x := range all { // map order is irrelevant: sums, and a series for each
 		states[x.State]++
 		waiting += x.Waiting
+		m.models.addShortfalls(name, x)
 		if x.Cache != nil && m.models.names.value(name) == name { // Skip the models beyond the label limit.
 			m.models.kvUse.WithLabelValues(name).Set(x.Cache.KVUse)
 			m.models.prefixHits.WithLabelValues(name).Set(x.Cache.PrefixHits)
@@ -117,6 +124,25 @@ func (m *Metrics) SetModels(all map[string]apitype.Model, switches uint64) {
 	}
 	m.models.waiting.Set(float64(waiting))
 	m.models.switches.Set(float64(switches))
+}
+
+// addShortfalls counts what was declared for a model and is not so. Models beyond the label limit share a series.
+func (x *modelMetrics) addShortfalls(name string, model apitype.Model) {
+	if spec := model.Spec; spec != nil && spec.StaysAwake() {
+		missing := max(spec.MinCopies, 1)
+		for _, replica := range model.Copies {
+			if replica.State == "awake" {
+				missing--
+			}
+		}
+		x.missingCopies.WithLabelValues(x.names.value(name)).Add(float64(max(missing, 0)))
+	}
+	if model.Revision != nil && model.Revision.State == "failed" {
+		x.failed.WithLabelValues(x.names.value(name)).Inc()
+	}
+	if model.Problem != "" {
+		x.problems.WithLabelValues(x.names.value(name)).Inc()
+	}
 }
 
 // SetModelGPUs sets the GPUs that models hold, keep and need, and the GPUs that static or dedicated placement would need.

@@ -10,6 +10,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/openai"
 	"github.com/gpupool/gpupool/internal/server/lifecycle"
+	"github.com/gpupool/gpupool/internal/site/unittest"
 )
 
 func TestModelSeries(t *testing.T) {
@@ -41,4 +42,20 @@ func TestModelSeries(t *testing.T) {
 			t.Errorf("missing: %s", want)
 		}
 	}
+}
+
+func TestWhatWasDeclaredAndIsNotSo(t *testing.T) {
+	m := New(Options{MaxTenants: 9}, lifecycle.NewTracker())
+	m.SetModels(map[string]apitype.Model{
+		"short":  {Spec: &apitype.ModelSpec{MinCopies: 3}, Copies: []apitype.ModelCopy{{State: "awake"}, {State: "cold"}}},
+		"pinned": {Spec: &apitype.ModelSpec{Pinned: true}, Copies: []apitype.ModelCopy{{State: "awake"}, {State: "awake"}}},
+		"typo":   {Revision: &apitype.ModelRevision{State: "failed"}, Problem: "bad source"},
+	}, 0)
+	for _, want := range []string{
+		`missing_copies{model="short"} 2`, `missing_copies{model="pinned"} 0`, `rollout_failed{model="typo"} 1`, `config_problem{model="typo"} 1`,
+	} {
+		unittest.Contains(t, "series", m.scrape(t, ""), want)
+	}
+	m.SetModels(nil, 0)
+	unittest.Equal(t, "series of removed models", strings.Contains(m.scrape(t, ""), "typo"), false)
 }

@@ -177,7 +177,7 @@ func (s *Serving) fit(rm *resolvedModel, all []*resolvedModel) *apitype.ModelFit
 	}
 
 	fit.Warnings = slices.Concat(fit.Warnings, rm.warnings(rm.largestDevice, rm.largestDevice.size(rm.Memory)),
-		s.coldStartWarnings(rm.Class.Pool, all))
+		s.coldStartWarnings(rm.Class.Pool, all), s.pinWarnings(rm, all))
 	dev := cmp.Or(s.devices(rm.Class)...) // The first is the smallest, which the pool prefers.
 	if rm.spread.Count > 0 {
 		dev = rm.largestDevice
@@ -282,8 +282,8 @@ func (rm *resolvedModel) warnings(dev device, size cost.Footprint) (all []string
 		if o.AutoContext {
 			cut = fmt.Sprintf("its engine may cut its context below the %d tokens that it supports", full)
 		}
-		all = append(all, fmt.Sprintf("%s, for lack of GPU memory. For more, add it again with quantised weights (--fp8), with more GPUs "+
-			"(--gpus), or with -- %s TOKENS, which may leave no room for a sleeping model", cut, rm.kind.ContextOption))
+		all = append(all, fmt.Sprintf("%s, for lack of GPU memory. For more, run gpupool models set with --fp8 (quantised weights), "+
+			"with --gpus, or with -- %s TOKENS, which may leave no room for sleeping models", cut, rm.kind.ContextOption))
 	}
 	if rm.options.KVMiB > 0 && m.UserKVMiB < rm.sizing().LeastKVMiB() {
 		all = append(all, fmt.Sprintf("it will not start: its command gives it %s of KV cache, and one request of %d tokens needs %s",
@@ -304,7 +304,7 @@ func (rm *resolvedModel) warnings(dev device, size cost.Footprint) (all []string
 	}
 	// The engine was not recognized, but its command mentions one, as in sh -c "vllm serve ...".
 	if name := engine.ImageKind(strings.Join(rm.Command, " ")); !rm.kind.IsKnown() && name != "" && rm.stored.Engine == "" {
-		all = append(all, "as engine \"command\" it cannot be sized or put to sleep: give models add the engine's command itself, "+
+		all = append(all, "as engine \"command\" it cannot be sized or put to sleep: give models set the engine's command itself, "+
 			"or its docker run line, with --engine "+name+" if the image's entry point passes options on to that")
 	}
 	return all

@@ -77,7 +77,7 @@ func (s *Serving) Unload(name string) error {
 	case m.Base != "":
 		return work.Conflictf("%s is an adapter and has no engine of its own: unload its base model %s", m.Name, m.Base)
 	case m.MinCopies > 0:
-		return work.Conflictf("model %s keeps a minimum of replicas: first run gpupool models set %q --copies %d", m.Name, m.Name, m.Copies)
+		return work.Conflictf("model %s keeps a minimum of replicas: first run gpupool models set %q --copies %d", m.Name, m.Name, m.MaxCopies())
 	case m.Pinned:
 		return work.Conflictf("model %s is pinned and would start again at once: first run gpupool models set %q --pinned=false",
 			m.Name, m.Name)

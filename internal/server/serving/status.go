@@ -13,7 +13,7 @@ import (
 // Models lists the models that a tenant may use, sorted by name. An empty tenant selects all models.
 func (s *Serving) Models(tenant string, includeSpec bool) []apitype.Model {
 	pending := s.preparer.pendingLoads() // It is read first, or a load that passes to the endpoint meanwhile would be missed.
-	statuses, _ := s.Statuses()
+	statuses, _ := s.engineStatuses()
 	out := []apitype.Model{}
 	all, problems := s.reloader.withProblems(s.store.all())
 	visible := catalog.VisibleTo(tenant, all)
@@ -36,6 +36,7 @@ func (s *Serving) Models(tenant string, includeSpec bool) []apitype.Model {
 			m.Reason = cmp.Or(def.History.Latest().Failure, m.Reason)
 		}
 		if p := problems[def.Name]; p != nil {
+			m.Problem = p.Error()
 			m.Reason = "its entry in the configuration file has a problem, and is tried again: " + p.Error()
 		}
 		m.Fixed = def.FromConfig
@@ -63,8 +64,20 @@ func (s *Serving) Models(tenant string, includeSpec bool) []apitype.Model {
 	return out
 }
 
-// Statuses returns the state of each model, and the number of model swaps on GPUs.
+// Statuses returns the state and the definition of each model, and the number of model swaps on GPUs. A follower runs no
+// engines, and returns no models.
 func (s *Serving) Statuses() (all map[string]apitype.Model, switches uint64) {
+	all, switches = s.engineStatuses()
+	if s.endpoint.Catalogue().IsLoaded() && !s.Loop.IsFollower() {
+		for _, m := range s.Models("", true /* includeSpec */) {
+			all[m.ID] = m
+		}
+	}
+	return all, switches
+}
+
+// engineStatuses returns what the endpoint knows of each model, with the requests that wait in the gateway.
+func (s *Serving) engineStatuses() (all map[string]apitype.Model, switches uint64) {
 	all, switches = s.endpoint.Statuses()
 	for name, m := range all { // map order is irrelevant: the iterations are independent
 		if m.Waiting+m.Running > 0 && s.Limits != nil {

@@ -166,3 +166,9 @@ func largestHost(e *engine.Engine, pool string, among []string) (best ModelHost)
 	best.Alone = hosts == 1
 	return best
 }
+
+// TasksWillMakeRoom is engine.Engine.TasksWillMakeRoom.
+func (r Reader) TasksWillMakeRoom(worker work.TaskID) bool {
+	defer r.lock().Unlock()
+	return r.state.TasksWillMakeRoom(worker)
+}

@@ -1,0 +1,34 @@
+package serving
+
+import (
+	"testing"
+
+	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/models/modelfile/modelfiletest"
+	"github.com/gpupool/gpupool/internal/site/unittest"
+)
+
+func TestPinThatShutsOthersOutIsAnnounced(t *testing.T) {
+	model := func(name, gpus string, pinned bool) apitype.ModelSpec {
+		spec := vllmModel(t, name, modelfiletest.Qwen7B())
+		spec.GPUs, spec.Pinned = gpus, pinned
+		return spec
+	}
+	s := servingWith(t, model("coder", "", false), model("main", "", true))
+	unittest.Equal(t, "if both fit", s.Fit("main").Warnings, nil)
+	must(t, s.Put(t.Context(), model("main", "1", true), nil))
+	unittest.Contains(t, "the pin", s.Fit("main").Warnings, "no GPU memory for coder, whose requests are refused: run gpupool models set main --pinned=false")
+	unittest.Contains(t, "the other", s.Fit("coder").Warnings, "beside the pinned main")
+	must(t, s.Put(t.Context(), model("coder", "", true), nil))
+	unittest.Contains(t, "a second pin", s.Fit("coder").Warnings, "beside the pinned main")
+}
+
+func TestCopiesDefaultToTheirMinimum(t *testing.T) {
+	spec := vllmModel(t, "m", modelfiletest.Tiny())
+	spec.MinCopies = 2
+	s := servingWith(t, spec)
+	unittest.Equal(t, "copies", s.described("m").MaxCopies(), 2)
+	unittest.Contains(t, "on one GPU", s.Fit("m").Warnings, "its 2 minimum copies do not fit")
+	spec.Copies = 1
+	unittest.Contains(t, "fewer than the minimum", s.Put(t.Context(), spec, nil), "at most copies")
+}
