@@ -1212,6 +1212,9 @@ components:
           type: string
         owned_by:
           type: string
+        problem:
+          description: Why its entry in the configuration file is not in effect; for operators and admins
+          type: string
         reason:
           description: Why it is not awake, unless it simply has no requests; or why it runs partly on the CPU
           type: string
@@ -2054,7 +2057,7 @@ components:
             - integer
             - "null"
         copies:
-          description: Replicas that may be awake at a time; default 1
+          description: "Replicas that may be awake at a time; default: min_copies, or else 1"
           format: int64
           maximum: 1000
           minimum: 0
