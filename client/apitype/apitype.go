@@ -254,6 +254,8 @@ type Task struct {
 	RunsUntil         *time.Time `json:"runs_until,omitempty" doc:"When it reaches its time limit"`
 	ExpectedStart     *time.Time `json:"expected_start,omitempty" doc:"Estimated start of a queued task; absent if unknown"`
 	ExpectedStartLate *time.Time `json:"expected_start_late,omitempty" doc:"Pessimistic (p90) start estimate, based on similar tasks; absent if unknown"`
+	StartBy           *time.Time `json:"start_by,omitempty" doc:"Latest start in the present order, from time limits. If present, expected_start is no estimate: show this instead"`
+	MayStartSooner    bool       `json:"may_start_sooner,omitempty" doc:"A task of unknown length could end before expected_start"`
 
 	OnIdle    string            `json:"on_idle,omitempty" doc:"Action when its GPUs are idle; absent if the pool's policy applies"`
 	OnResize  string            `json:"on_resize,omitempty" doc:"How it is resized; absent if only in place"`
@@ -304,6 +306,7 @@ type Explanation struct {
 	Code    string   `json:"code" doc:"Machine-readable reason code" example:"waiting_for_gpus"`
 	Message string   `json:"message" doc:"Human-readable explanation, with the arithmetic"`
 	Ahead   int      `json:"ahead" doc:"Number of tasks ahead of it in the queue"`
+	Behind  string   `json:"behind,omitempty" doc:"Whose tasks it waits behind and why, as a sentence"`
 	Detail  []string `json:"detail,omitempty" doc:"Its allocations and their start times, as sentences"`
 	Sooner  []string `json:"sooner,omitempty" doc:"Suggestions for starting sooner, as sentences"`
 	RunLeft string   `json:"run_left,omitempty" doc:"Time left until its time limit"`

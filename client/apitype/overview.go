@@ -31,6 +31,9 @@ type NextGPU struct {
 	Guaranteed bool       `json:"guaranteed,omitempty" doc:"The task would be within its tenant's guaranteed quota, and may preempt borrowers"`
 	Ahead      int        `json:"ahead" doc:"Queued tasks that would rank before it"`
 	Start      *time.Time `json:"start,omitempty" doc:"Estimated start if no GPU is available, without backfill or preemption; absent if unknown"`
+
+	StartBy        *time.Time `json:"start_by,omitempty" doc:"Latest start in the present order, from time limits. If present, start is no estimate: show this instead"`
+	MayStartSooner bool       `json:"may_start_sooner,omitempty" doc:"A task of unknown length could end before start"`
 }
 
 // UseHistory is a task's measured GPU use over time. It is kept in memory, and gets coarser as the task runs on.

@@ -127,14 +127,21 @@ func (out *lines) explainQueued(x apitype.Explanation, now time.Time) {
 	} else {
 		out.addf("%d task(s) ahead of it in the queue; waiting for %s", x.Ahead, Duration(now.Sub(t.Submitted)))
 	}
+	if x.Behind != "" {
+		out.addf("%s", x.Behind)
+	}
 	switch {
+	case t.StartBy != nil:
+		out.addf("expected start: by %s at the latest, from time limits; sooner if tasks end early", Clock(*t.StartBy, now))
 	case t.ExpectedStart == nil && !ineligible:
 		out.addf("expected start: unknown")
 	case t.ExpectedStart == nil: // The previous line has said that it is not eligible.
+	case t.MayStartSooner:
+		out.addf("expected start: about %s, or sooner if a task of unknown length ends", Clock(*t.ExpectedStart, now))
 	case t.ExpectedStartLate == nil:
-		out.addf("expected start: about %s, based on time limits and earlier runs", Clock(*t.ExpectedStart, now))
+		out.addf("expected start: about %s, based on estimates and earlier runs", Clock(*t.ExpectedStart, now))
 	default:
-		out.addf("expected start: about %s (p90: %s), based on time limits and earlier runs",
+		out.addf("expected start: about %s (p90: %s), based on estimates and earlier runs",
 			Clock(*t.ExpectedStart, now), Clock(*t.ExpectedStartLate, now))
 	}
 

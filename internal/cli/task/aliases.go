@@ -71,7 +71,9 @@ func taskFields(w io.Writer, t apitype.Task) {
 	if t.Deadline != nil {
 		line("deadline", format.Until(*t.Deadline, time.Now()))
 	}
-	if t.ExpectedStart != nil {
+	if t.StartBy != nil {
+		line("start", "by "+format.Clock(*t.StartBy, time.Now())+" at the latest")
+	} else if t.ExpectedStart != nil {
 		line("start", "about "+format.Clock(*t.ExpectedStart, time.Now()))
 	}
 	if t.Preempted > 0 {

@@ -205,7 +205,7 @@ func TestExplained(t *testing.T) {
 		Forecast: &apitype.Forecast{P50: "40m", P90: "2h", Basis: "task", Samples: 34}, MaxRuntime: "4h", Deadline: in(18 * time.Hour), WaitsUntil: in(56 * time.Minute), Preempted: 2}
 	want := []string{
 		"3 task(s) ahead of it in the queue; waiting for 4m00s",
-		"expected start: about 14:20 (p90: 16:05), based on time limits and earlier runs",
+		"expected start: about 14:20 (p90: 16:05), based on estimates and earlier runs",
 		"reserved for it: GPUs 1, 2, expected to be free about 14:20; 2 task(s) are being preempted",
 		"to start sooner: 2 GPUs more",
 		"expires at 14:56, in 56m00s, if it is still queued behind other tenants",

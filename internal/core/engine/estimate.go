@@ -35,6 +35,13 @@ type estimator struct {
 type StartEstimate struct {
 	Likely work.Time // with median run times
 	Late   work.Time // with p90 run times and no backfill
+
+	// RestsOnLimit says that Likely is no estimate: it is when a task of unknown length reaches its time limit.
+	RestsOnLimit bool
+	// AtLatest is the start if every task runs to its time limit. It is computed only if RestsOnLimit is set.
+	AtLatest work.Time
+	// MaybeSooner says that a task of unknown length holds GPUs of the pool, and could end before Likely.
+	MaybeSooner bool
 }
 
 // maxEstimates is how many tasks at the head of a queue get an estimate.
@@ -48,18 +55,26 @@ func (es *estimator) estimateStarts(poolName string) map[work.TaskID]StartEstima
 	likely, late := es.simulations(p)
 	likely.run(true) // with backfill
 	late.run(false)  // in strict queue order
+	atLatest := es.latestStarts(p, likely.queue)
 	out := make(map[work.TaskID]StartEstimate, len(likely.queue))
 	for i, x := range likely.queue {
-		s := StartEstimate{Likely: x.start, Late: late.queue[i].start}
-		if r := es.tasks[x.id].Reservation(); r != nil {
-			s.Likely = max(s.Likely, r.ExpectedAt(es.now))
+		s := likely.estimateOf(x, atLatest)
+		if r := x.task.Reservation(); r != nil && r.ExpectedAt(es.now) > s.Likely {
+			s.Likely, s.RestsOnLimit = r.At, s.RestsOnLimit || es.awaitsLimit(r)
 		}
-		if s.Late != 0 {
+		if s.Late = late.queue[i].start; s.Late != 0 {
 			s.Late = max(s.Late, s.Likely)
 		}
-		out[x.id] = s
+		out[x.task.ID] = s
 	}
 	return out
+}
+
+func (sim *simulation) estimateOf(x queuedTask, atLatest map[work.TaskID]work.Time) StartEstimate {
+	if x.startsAtLimit {
+		return StartEstimate{Likely: x.start, RestsOnLimit: true, AtLatest: atLatest[x.task.ID]}
+	}
+	return StartEstimate{Likely: x.start, MaybeSooner: x.start != 0 && sim.hasUnknownLengths}
 }
 
 // simulation is the head of a queue and the GPUs that are or will be free.
@@ -68,7 +83,9 @@ type simulation struct {
 	groups            []gpuGroup   // the first is the GPUs that are neither booked nor reserved
 	runningReleases   []gpuRelease // of running tasks, in time order
 	simulatedReleases []gpuRelease // of tasks that the simulation started
-	queue             []queuedTask // in rank order
+	queue             []queuedTask // in the expected order
+
+	hasUnknownLengths bool // a running task has no predicted run time
 }
 
 // gpuGroup is the GPUs that have the same next booking and the same reservation.
@@ -84,6 +101,8 @@ type gpuRelease struct {
 	model int
 	milli int // the amount, in thousandths of a GPU
 	group int // an index into simulation.groups
+
+	atLimit bool // its time is a time limit, or follows from one
 }
 
 func (r gpuRelease) compare(b gpuRelease) int {
@@ -92,9 +111,11 @@ func (r gpuRelease) compare(b gpuRelease) int {
 
 type queuedTask struct {
 	*subQueueRequest
-	id                       work.TaskID
+	task                     *Task
 	runTime                  work.Time   // 0 if unknown
 	start                    work.Time   // 0 if unknown
+	runsToLimit              bool        // runTime is only its time limit
+	startsAtLimit            bool        // start is that of a release with atLimit
 	latestStartBeforeBooking []work.Time // by group; unlimited (never) unless another tenant has booked the group
 
 	notBefore           work.Time   // the start of its own reservation
@@ -106,6 +127,7 @@ type subQueueRequest struct {
 	models        []int // the GPU models on which it can run
 	milli         int   // its size, in thousandths of a GPU
 	unschedulable bool  // it needs no GPU or is blocked, and gets no estimate
+	blocked       bool  // it could run, but a quota limit or a reserve stops it for now
 }
 
 // simulations prepares two simulations: with median run times, and with p90 run times.
@@ -130,7 +152,7 @@ func (es *estimator) simulations(p *pool) (likely, late *simulation) {
 				gpuRelease{at: max(x.booking.From, es.now), group: i}, gpuRelease{at: x.booking.To, group: i})
 		}
 		if r := x.reservation; r != nil && r.At < never {
-			likely.runningReleases = append(likely.runningReleases, gpuRelease{at: max(r.At, es.now), group: i})
+			likely.runningReleases = append(likely.runningReleases, gpuRelease{at: max(r.At, es.now), group: i, atLimit: es.awaitsLimit(r)})
 		}
 	}
 	late.runningReleases = slices.Clone(likely.runningReleases)
@@ -138,8 +160,9 @@ func (es *estimator) simulations(p *pool) (likely, late *simulation) {
 	// Add a release for each GPU slice that is allocated in the pool.
 	for _, l := range es.leases.byKey { // map order is irrelevant: sorted below
 		median, p90 := es.timeToRelease(l)
+		unknownLength := es.hasUnknownLength(l)
 		if es.placer.reclaimable(l) {
-			median, p90 = time.Second, time.Second
+			median, p90, unknownLength = time.Second, time.Second, false
 		} else if l.task.IsModelWorker() && es.pools.hasFloor(p) { // It stays.
 			continue
 		}
@@ -149,8 +172,10 @@ func (es *estimator) simulations(p *pool) (likely, late *simulation) {
 			}
 			for _, s := range part.Slices {
 				m := es.cluster.ModelOf(s.GPU)
-				likely.addRelease(median, m, s.Milli, groupOf[s.GPU])
-				late.addRelease(p90, m, s.Milli, groupOf[s.GPU])
+				release := gpuRelease{model: m, milli: s.Milli, group: groupOf[s.GPU], atLimit: unknownLength}
+				likely.addRelease(median, release)
+				late.addRelease(p90, release)
+				likely.hasUnknownLengths = likely.hasUnknownLengths || unknownLength
 			}
 		}
 	}
@@ -217,38 +242,38 @@ func (es *estimator) runTimeOrLimit(t *Task, f forecast.Forecast) (median, p90 t
 	return 0, 0
 }
 
-func (sim *simulation) addRelease(after time.Duration, model, milli, group int) {
+func (sim *simulation) addRelease(after time.Duration, r gpuRelease) {
 	if after > 0 {
-		sim.runningReleases = append(sim.runningReleases, gpuRelease{sim.now.Add(after), model, milli, group})
+		r.at = sim.now.Add(after)
+		sim.runningReleases = append(sim.runningReleases, r)
 	}
 }
 
-// addQueue adds the head of the queue to both simulations, in rank order.
+// addQueue adds the head of the queue to both simulations, in the expected order.
 func (es *estimator) addQueue(p *pool, likely, late *simulation) {
 	requests := map[*queue.SubQueue]*subQueueRequest{}
-	for w := p.queue.Walk(es.pools.rank(p)); len(likely.queue) < maxEstimates; w.SkipTask() {
-		subQueue, item, ok := w.Next()
-		if !ok {
+	for t := range es.pools.expectedOrder(p).all() {
+		if len(likely.queue) == maxEstimates {
 			return
 		}
-		t := es.tasks[item.ID]
+		subQueue := p.queue.SubQueue(t.subQueueKey)
 		request := requests[subQueue]
 		// A task that restarts for a resize or a move is blocked until its old slices are free. The rest of its sub-queue
 		// is not, so such a task neither reads nor fills the cache of requests.
 		if request == nil || es.awaitsOldSlices(t) {
 			r := p.requestOf(t)
 			request = &subQueueRequest{milli: es.cluster.MinMilli(p.Name, r), models: es.cluster.CandidateModels(p.Name, r)}
-			request.unschedulable = request.milli == 0 ||
-				es.blockedByLatencyReserve(t) || // It would need capacity set aside for inference and interactive work.
-				es.placer.whyBlocked(t).Code != "" ||
-				!es.cluster.Feasible(p.Name, r, true) // It would not fit even if the usable hosts were empty.
+			feasible := request.milli > 0 && es.cluster.Feasible(p.Name, r, true /* onlyUsable */)
+			request.blocked = feasible && (es.blockedByLatencyReserve(t) || es.placer.whyBlocked(t).Code != "")
+			request.unschedulable = !feasible || request.blocked
 		}
 		if !es.awaitsOldSlices(t) {
 			requests[subQueue] = request
 		}
 
-		median, p90 := es.runTimeOrLimit(t, es.predictor.queuedRunTime(t))
-		x := queuedTask{subQueueRequest: request, id: t.ID, runTime: work.Time(median)}
+		predicted := es.predictor.queuedRunTime(t)
+		median, p90 := es.runTimeOrLimit(t, predicted)
+		x := queuedTask{subQueueRequest: request, task: t, runTime: work.Time(median), runsToLimit: !isPrediction(predicted)}
 		for _, group := range likely.groups {
 			x.latestBackfillStart = append(x.latestBackfillStart, es.latestBackfill(t, group.reservation))
 			latest := never // It may start there at any time.
@@ -275,7 +300,7 @@ func (es *estimator) latestBackfill(t *Task, r *Reservation) work.Time {
 	case r.preempts(): // GPUs that are freed by preemption go only to the preemptor.
 		return 0
 	}
-	return es.predictor.lastBackfillStart(t, r)
+	return es.predictor.lastBackfillStart(t, r, es.placer.reservedFrom(r))
 }
 
 // run ends and starts tasks in time order. With allowBackfill, tasks that fit start ahead of those that do not.
@@ -288,7 +313,7 @@ func (sim *simulation) run(allowBackfill bool) {
 		}
 	}
 	for steps := 0; len(waiting) > 0 && steps < maxSteps; {
-		at, ok := sim.releaseNext()
+		at, atLimit, ok := sim.releaseNext()
 		if !ok {
 			return
 		}
@@ -297,7 +322,7 @@ func (sim *simulation) run(allowBackfill bool) {
 		waiting = slices.DeleteFunc(waiting, func(x *queuedTask) bool {
 			steps++
 			mustWaitForHead := headBlocked && !sim.fitsOwnBooking(x, at)
-			if mustWaitForHead || !sim.tryStart(x, max(at, sim.now)) {
+			if mustWaitForHead || !sim.tryStart(x, max(at, sim.now), atLimit) {
 				headBlocked = !allowBackfill // Without backfill, this task holds up those behind it.
 				return false
 			}
@@ -306,8 +331,9 @@ func (sim *simulation) run(allowBackfill bool) {
 	}
 }
 
-// releaseNext frees the GPUs of the next release time, and returns that time if there is one.
-func (sim *simulation) releaseNext() (at work.Time, ok bool) {
+// releaseNext frees the GPUs of the next release time, and returns that time if there is one. atLimit says that
+// one of the releases has it.
+func (sim *simulation) releaseNext() (at work.Time, atLimit, ok bool) {
 	releaseLists := []*[]gpuRelease{&sim.runningReleases, &sim.simulatedReleases}
 	for _, ends := range releaseLists {
 		if len(*ends) > 0 && (!ok || (*ends)[0].at < at) {
@@ -318,10 +344,11 @@ func (sim *simulation) releaseNext() (at work.Time, ok bool) {
 		for len(*ends) > 0 && (*ends)[0].at == at {
 			x := (*ends)[0]
 			sim.groups[x.group].free[x.model] += x.milli
+			atLimit = atLimit || x.atLimit
 			*ends = (*ends)[1:]
 		}
 	}
-	return at, ok
+	return at, atLimit, ok
 }
 
 // fitsOwnBooking reports whether a task fits on its tenant's booking, where it waits for no other task.
@@ -337,7 +364,7 @@ func (sim *simulation) fitsOwnBooking(x *queuedTask, at work.Time) bool {
 }
 
 // tryStart starts a task if it fits. It takes reserved and booked GPUs first, which other tasks may be unable to use.
-func (sim *simulation) tryStart(task *queuedTask, at work.Time) bool {
+func (sim *simulation) tryStart(task *queuedTask, at work.Time, atLimit bool) bool {
 	if at < task.notBefore {
 		return false
 	}
@@ -357,21 +384,21 @@ func (sim *simulation) tryStart(task *queuedTask, at work.Time) bool {
 			continue
 		}
 
-		task.start = at
+		task.start, task.startsAtLimit = at, atLimit
 		// Go backwards, because the unrestricted GPUs are group 0.
 		for i, left := len(sim.groups)-1, task.milli; left > 0; i-- {
 			if take := min(left, sim.groups[i].free[m]); take > 0 && mayUseGroup(i) {
 				sim.groups[i].free[m] -= take
 				left -= take
 				if task.runTime > 0 { // A task with an unknown run time never releases its GPUs.
-					end := gpuRelease{at + task.runTime, m, take, i}
+					end := gpuRelease{at + task.runTime, m, take, i, atLimit || task.runsToLimit}
 					n, _ := slices.BinarySearchFunc(sim.simulatedReleases, end, gpuRelease.compare)
 					sim.simulatedReleases = slices.Insert(sim.simulatedReleases, n, end)
 				}
 			}
 		}
 		for i, group := range sim.groups {
-			if group.reservation != nil && group.reservation.Task == task.id {
+			if group.reservation != nil && group.reservation.Task == task.task.ID {
 				sim.groups[i].reservation = nil
 			}
 		}

@@ -36,8 +36,10 @@ type Explanation struct {
 	Task         *Task
 	Reason       work.Reason
 	Ahead        int           // tasks ahead of it in the queue; only while queued
+	Behind       Behind        // whose tasks those are; only while queued
 	Start        StartEstimate // when it is expected to start; only while queued
 	Suggestions  []string      // what would let it start sooner, in sentences; only while queued
+	BoundCaveat  string        // what can make it miss Start.AtLatest; only while queued
 	Overtaking   string        // which later tasks may start first; only while queued
 	CutShort     string        // which attempt was killed at the end of its grace period, if any
 	PoolFallback string        // why its pool fell back to static, if it did
@@ -68,7 +70,8 @@ func (ex *explainer) explain(id work.TaskID) (Explanation, error) {
 			x.Start = ex.estimator.estimateStarts(t.Spec.Pool)[id]
 			x.Suggestions = ex.estimator.alternatives(t)
 			x.Overtaking = ex.describeOvertaking(t)
-			x.Ahead = t.pool.queue.Ahead(t.pool.queue.SubQueue(t.subQueueKey), t.item, ex.pools.rank(t.pool))
+			x.Ahead, x.Behind = ex.position(t)
+			x.BoundCaveat = ex.describeBound(t, x)
 		}
 		if note := ex.placer.describeOversized(t); note != "" {
 			x.Reason.Msg += "; " + note
@@ -283,6 +286,9 @@ func (ex *explainer) describeETA(r *Reservation) string {
 	if at <= ex.now {
 		return "expected at any moment"
 	}
+	if ex.estimator.awaitsLimit(r) {
+		return "when tasks end whose time limits last until " + truncateToMinute(at).Text()
+	}
 	return "expected at about " + truncateToMinute(at).Text()
 }
 
@@ -315,7 +321,7 @@ func (ex *explainer) suggestPreemption(t *Task) string {
 		Query: q, MaxVictimPriority: below, CandidateFor: ex.asVictim,
 	}); ok && len(preemption.Victims) > 0 {
 		lostGPUHours := float64(preemption.Cost) / 3.6e6 // Cost is in GPU-milliseconds.
-		return fmt.Sprintf("; it would fit if lower-priority %s were preempted, losing %.1f GPU hours of work",
+		return fmt.Sprintf("; it would fit if %s, of lower priority, were preempted, losing %.1f GPU hours of work",
 			taskList(tasksOf(preemption.Victims), ex.visibleTo(t)), lostGPUHours)
 	}
 	return ""

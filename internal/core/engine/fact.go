@@ -228,11 +228,12 @@ type (
 		MaxRuntime         time.Duration `json:"max_runtime,omitempty"`
 		TTL                time.Duration `json:"ttl,omitempty"`
 		By                 string        `json:"by"`
-		RuntimeLimitExempt bool          `json:"granted,omitempty"` // an operator lifted the pool's time limit
-		Amended            bool          `json:"kept,omitempty"`    // sets Task.Amended; absent in older journals
-		Pool               string        `json:"pool,omitempty"`    // its new pool, if its own was removed
-		Request            *work.Request `json:"request,omitempty"` // nil = as it was
-		Begin              *work.Time    `json:"begin,omitempty"`   // nil = as it was
+		RuntimeLimitExempt bool          `json:"granted,omitempty"`          // an operator lifted the pool's time limit
+		PriorityGranted    bool          `json:"priority_granted,omitempty"` // an operator gave the task high priority
+		Amended            bool          `json:"kept,omitempty"`             // sets Task.Amended; absent in older journals
+		Pool               string        `json:"pool,omitempty"`             // its new pool, if its own was removed
+		Request            *work.Request `json:"request,omitempty"`          // nil = as it was
+		Begin              *work.Time    `json:"begin,omitempty"`            // nil = as it was
 	}
 	// TerminalAttached states whether a task's terminal is attached.
 	TerminalAttached struct {

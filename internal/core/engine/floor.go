@@ -313,6 +313,24 @@ func (pl *placer) awaitsQuiet(t *Task) bool {
 	return pl.pools.hasFloor(t.pool) && pl.minMilli(t) > 500 && !takesOnlyUnneeded
 }
 
+// reservedFrom is until when tasks with a time limit may backfill a reservation. While the models on its GPUs get
+// requests, its task has to wait for a pause in them, so that time moves along.
+func (pl *placer) reservedFrom(r *Reservation) work.Time {
+	t := pl.tasks[r.Task]
+	floor := t.pool.Floor
+	if floor == nil || !floor.InUse || !pl.awaitsQuiet(t) {
+		return r.At
+	}
+	serves := func(l *Lease) bool {
+		stays := !l.Closing && !pl.reclaimable(l) && !slices.Contains(floor.EmptyWorkers, l.Task)
+		return l.yieldsTo(t) && stays
+	}
+	if anyGPU(r.Parts, func(g int) bool { return slices.ContainsFunc(pl.leasesOnGPU(g), serves) }) {
+		return max(r.At, pl.now.Add(work.FloorQuiet))
+	}
+	return r.At
+}
+
 // describeOversized says what happens to a task that cannot fit beside the floor, or returns "" for any other.
 func (pl *placer) describeOversized(t *Task) string {
 	if !pl.oversized(t) {

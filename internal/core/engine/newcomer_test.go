@@ -2,6 +2,8 @@ package engine
 
 import (
 	"cmp"
+	"errors"
+	"flag"
 	"fmt"
 	"slices"
 	"strings"
@@ -18,7 +20,7 @@ func newSweepLab(seed uint64, gpus int) sweepLab {
 	cfg := testConfig()
 	cfg.KeepEnded = 1000
 	l := sweepLab{newHarness(seed, cfg, nil)}
-	l.setUp(work.Pool{}, 1, gpus, work.Tenant{Name: "s0"}, work.Tenant{Name: "s1"}, work.Tenant{Name: "s2"}, work.Tenant{Name: "new"})
+	l.setUp(work.Pool{}, 1, gpus, work.Tenant{Name: "s0"}, work.Tenant{Name: "s1"}, work.Tenant{Name: "s2"}, work.Tenant{Name: "new"}, work.Tenant{Name: "late"})
 	return l
 }
 
@@ -40,58 +42,112 @@ func (l sweepLab) awaitStart(id work.TaskID) work.Time {
 	return cmp.Or(l.started[id], l.now)
 }
 
-// TestNewcomerIsNext checks that a newcomer who is first in the queue starts by the time that the tasks which it found
-// have ended.
-func TestNewcomerIsNext(t *testing.T) {
-	t.Parallel()
-	const labs = 300
-	notFirst, behindReservation, backfilled := 0, 0, 0
-	for seed := range uint64(labs) {
-		gpus := []int{2, 4, 8}[seed%3]
-		l, runs := newSweepLab(seed, gpus), time.Duration(0)
-		for i := range 1 + l.rng.IntN(3) {
-			runs = pickOf(l.rng, time.Hour, 6*time.Hour, 24*time.Hour)
-			r := work.Request{GPUs: pickOf(l.rng, 1, 1, 2), CPUMilli: pickOf[int64](l.rng, 0, 1000)}
-			l.sweep(work.Spec{Tenant: fmt.Sprint("s", i), Request: r, MaxRuntime: pickOf(l.rng, 0, runs*3/2, 3*runs)}, 8*gpus, runs)
-		}
-		l.pass(l.now.Add(l.between(0, 3, runs)))
-		due := l.now
-		for _, end := range l.ends { // map order is irrelevant: it takes the maximum
-			due = max(due, end)
-		}
-		id := l.submit(work.Spec{Tenant: "new", Request: work.Request{GPUs: 1 + l.rng.IntN(gpus)}}, time.Hour)
-		if x, _ := l.e.Explain(id); x.Ahead > 0 {
-			notFirst++
-			continue
-		}
-		// An earlier reservation can stand if its tenant holds less than it asks for. The newcomer is told, and is next after it.
-		if r := l.e.pools.all[0].backfillReservation(); r != nil && r.Task != id && l.started[id] == 0 {
-			if owner := l.e.tasks[r.Task]; owner.pool.shares.HeldBy(owner.Tenant()) < 1000*owner.Spec.Request.GPUs && !l.e.pools.goesBeforeSweep(l.e.tasks[id], owner) {
-				behindReservation++
-				if x, _ := l.e.Explain(id); !strings.Contains(x.Overtaking, "another task has") {
-					t.Errorf("seed %d: it is told %q", seed, x.Overtaking)
-				}
-				due = max(due, l.awaitStart(owner.ID).Add(l.runs[owner.ID]))
-				for _, end := range l.ends { // map order is irrelevant: it takes the maximum
-					due = max(due, end)
-				}
-			}
-		}
-		promised := due // As in Slurm, a backfilled task may stay until the reserved time.
-		l.e.Follow(func(f Fact) {
-			if p, ok := f.(Placed); ok && p.Backfill.For == id {
-				promised = max(promised, p.Backfill.Until)
-			}
-		})
-		switch at := l.awaitStart(id); {
-		case l.err != nil || at > promised.Add(time.Minute):
-			t.Errorf("seed %d: it started %s after the tasks that it found had ended: %v", seed, at.Sub(due), l.err)
-		case at > due.Add(time.Minute):
-			backfilled++
+// lastEnd is when all running tasks but the notebook will have ended.
+func (l sweepLab) lastEnd(notebook work.TaskID) work.Time {
+	last := l.now
+	for owner, end := range l.ends { // map order is irrelevant: it takes the maximum
+		if owner.Task != notebook {
+			last = max(last, end)
 		}
 	}
-	t.Logf("of %d newcomers, %d were not first, %d found an earlier reservation, and %d waited for a backfilled task",
-		labs, notFirst, behindReservation, backfilled)
+	return last
+}
+
+// newcomerDraw is a lab in which a newcomer has just submitted a task.
+type newcomerDraw struct {
+	sweepLab
+	gpus, wants  int // the GPUs that no notebook has, and those that the newcomer needs
+	id, notebook work.TaskID
+	due          work.Time // when the tasks that it found have ended
+}
+
+// drawNewcomer fills a server with sweeps. If withNotebook is set, the newcomer has had one open since before them.
+func drawNewcomer(seed uint64, withNotebook bool) newcomerDraw {
+	d := newcomerDraw{gpus: []int{2, 4, 8}[seed%3]}
+	if withNotebook {
+		d.gpus = max(d.gpus, 4)
+	}
+	d.sweepLab = newSweepLab(seed, d.gpus)
+	if withNotebook {
+		request := work.Request{Milli: 143}
+		if d.gpus == 8 {
+			request = pickOf(d.rng, request, work.Request{GPUs: 1})
+		}
+		d.notebook = d.submit(work.Spec{Tenant: "new", Class: work.Interactive, Request: request}, 9999*time.Hour)
+		d.gpus--
+	}
+	var runs time.Duration
+	for i := range 1 + d.rng.IntN(3) {
+		runs = pickOf(d.rng, time.Hour, 6*time.Hour, 24*time.Hour)
+		r := work.Request{GPUs: pickOf(d.rng, 1, 1, 2), CPUMilli: pickOf[int64](d.rng, 0, 1000)}
+		d.sweep(work.Spec{Tenant: fmt.Sprint("s", i), Request: r, MaxRuntime: pickOf(d.rng, 0, runs*3/2, 3*runs)}, 8*d.gpus, runs)
+	}
+	d.pass(d.now.Add(d.between(0, 3, runs)))
+	d.due, d.wants = d.lastEnd(d.notebook), 1+d.rng.IntN(d.gpus)
+	d.id = d.submit(work.Spec{Tenant: "new", Request: work.Request{GPUs: d.wants}}, time.Hour)
+	return d
+}
+
+// TestNewcomerIsNext checks that a newcomer who is first in the queue starts by the time that the tasks which it found
+// have ended, and before a wider job that comes later.
+func TestNewcomerIsNext(t *testing.T) {
+	t.Parallel()
+	const labs = 300 // of each kind
+	for _, kind := range []struct{ notebook, widerJob bool }{{false, false}, {true, false}, {false, true}, {true, true}} {
+		counts := map[string]int{}
+		for seed := range uint64(labs) {
+			outcome, err := drawNewcomer(*firstLab+seed, kind.notebook).follow(kind.widerJob)
+			if counts[outcome]++; err != nil {
+				t.Errorf("%+v, seed %d: %v", kind, *firstLab+seed, err)
+			}
+		}
+		t.Logf("%+v: %v", kind, counts)
+	}
+}
+
+var firstLab = flag.Uint64("first-lab", 0, "the seed of the first drawn lab")
+
+// follow runs the lab until the newcomer starts, and names the outcome.
+func (d newcomerDraw) follow(widerJob bool) (outcome string, err error) {
+	var wider work.TaskID
+	if x, _ := d.e.Explain(d.id); x.Ahead > 0 {
+		return "not first", nil
+	}
+	if widerJob && d.wants < d.gpus {
+		request := work.Request{GPUs: d.wants + 1 + d.rng.IntN(d.gpus-d.wants)}
+		wider = d.submit(work.Spec{Tenant: "late", Request: request, MaxRuntime: pickOf(d.rng, 0, 72*time.Hour)}, 48*time.Hour)
+	}
+	if x, _ := d.e.Explain(d.id); x.Ahead > 0 && d.e.tasks[d.id].Reservation() == nil {
+		return "not first after the wider job came", nil
+	}
+
+	// An earlier reservation can stand if its tenant holds little. The newcomer is told, and is next after it.
+	outcome = "next"
+	r := d.e.pools.all[0].backfillReservation()
+	if r != nil && r.Task < d.id && d.started[d.id] == 0 && !d.e.pools.goesBeforeSweep(d.e.tasks[d.id], d.e.tasks[r.Task]) {
+		outcome = "behind an earlier reservation"
+		if x, _ := d.e.Explain(d.id); !strings.Contains(x.Overtaking, "another task has") || x.Behind.Tasks == 0 {
+			return outcome, fmt.Errorf("it is told %q and %+v", x.Overtaking, x.Behind)
+		}
+		d.due = max(d.due, d.awaitStart(r.Task).Add(d.runs[r.Task]), d.lastEnd(d.notebook))
+	}
+	promised := d.due // As in Slurm, a backfilled task may stay until the reserved time.
+	d.e.Follow(func(f Fact) {
+		if p, ok := f.(Placed); ok && p.Backfill.For == d.id {
+			promised = max(promised, p.Backfill.Until)
+		}
+	})
+	switch at := d.awaitStart(d.id); {
+	case d.err != nil:
+		return outcome, d.err
+	case at > promised.Add(time.Minute):
+		return outcome, fmt.Errorf("it started %s after the tasks that it found had ended", at.Sub(d.due))
+	case d.started[wider] != 0 && d.started[wider] < at:
+		return outcome, errors.New("the later, wider job started first")
+	case at > d.due.Add(time.Minute):
+		return "waited for a backfilled task", nil
+	}
+	return outcome, nil
 }
 
 func TestNewcomerBesideOneSweep(t *testing.T) {

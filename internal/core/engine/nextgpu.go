@@ -10,10 +10,10 @@ import (
 
 // NextGPU is the outlook of a task for one whole GPU, at normal priority, if a tenant submitted it now.
 type NextGPU struct {
-	Blocked    work.Reason // the quota limit that it would exceed; the other fields are then unset
-	Guaranteed bool        // it is within the guaranteed quota, so it may preempt borrowers
-	Ahead      int         // queued tasks that would rank before it
-	Start      work.Time   // if it had to wait for running tasks to end; 0 means unknown
+	Blocked    work.Reason   // the quota limit that it would exceed; the other fields are then unset
+	Guaranteed bool          // it is within the guaranteed quota, so it may preempt borrowers
+	Ahead      int           // queued tasks that would rank before it
+	Start      StartEstimate // if it had to wait for running tasks to end; without Late
 }
 
 // NextGPU estimates when a tenant would get one more GPU of a pool. It costs as much as EstimateStarts.
@@ -40,27 +40,28 @@ func (ps *poolStore) aheadOfNewTask(p *pool, tenant string, guaranteed bool) (ah
 	// One more active tenant lowers the others' fair shares, so all are ranked in a copy of the pool.
 	joined := *p
 	joined.shares = p.shares.WithQueued(tenant)
-	used, entitled, effective := joined.shares.FairShare(ps.now, tenant)
 	predicted := ps.predictor.forecast.Predict(forecastJob(&work.Spec{Tenant: tenant, Request: work.Request{GPUs: 1}}, 0))
 	key := queue.SortKey(queue.Job{Since: ps.now, Priority: work.Normal, RunTime: predicted.Typical}, p.priorityWeight())
-	own := queue.Rank{Class: ps.fairShareClassOf(effective / entitled), SortKey: key - ps.headStartOf(used, entitled, p.priorityWeight()) + 1}
-	if guaranteed {
-		own.Class = queue.Guaranteed
-	}
-	rank := ps.rank(&joined)
-	for w := p.queue.Walk(rank); ; w.SkipTask() {
-		subQueue, item, ok := w.Next()
-		if !ok || own.Before(rank(subQueue, item)) {
-			return ahead
+	order := ps.expectedOrder(&joined)
+	for _, rank := range order.all() {
+		started := order.startedMilli[tenant]
+		class, headStart := ps.standing(&joined, tenant, started)
+		if guaranteed && started+1000 <= max(ps.quota.Headroom(tenant), 1000) {
+			class = queue.Guaranteed
+		}
+		if own := (queue.Rank{Class: class, SortKey: key - headStart + 1}); own.Before(rank) {
+			break
 		}
 		ahead++
 	}
+	return ahead
 }
 
 // startOfNewTask simulates the queue with one more task. Its run time is unknown, so it does not backfill.
-func (es *estimator) startOfNewTask(p *pool, tenant string, position int) work.Time {
+func (es *estimator) startOfNewTask(p *pool, tenant string, position int) StartEstimate {
 	sim, _ := es.simulations(p)
 	task := queuedTask{
+		task:                &Task{Spec: &work.Spec{Tenant: tenant, Priority: work.Normal, Request: work.Request{GPUs: 1}}, State: work.Queued, pool: p},
 		subQueueRequest:     &subQueueRequest{milli: 1000, models: es.cluster.CandidateModels(p.Name, work.Request{GPUs: 1})},
 		latestBackfillStart: make([]work.Time, len(sim.groups)),
 	}
@@ -73,5 +74,5 @@ func (es *estimator) startOfNewTask(p *pool, tenant string, position int) work.T
 	}
 	sim.queue = slices.Insert(sim.queue, position, task)
 	sim.run(true)
-	return sim.queue[position].start
+	return sim.estimateOf(sim.queue[position], es.latestStarts(p, sim.queue))
 }

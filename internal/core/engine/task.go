@@ -36,8 +36,9 @@ type Task struct {
 	Array               work.TaskID       `json:"array,omitempty"`   // the first task of its array
 	Index               int               `json:"index,omitempty"`   // in its array
 	OnHold              bool              `json:"held,omitempty"`
-	Amended             bool              `json:"amended,omitempty"` // it was changed since it was submitted
-	PendingDependencies int               `json:"awaits,omitempty"`  // how many have not ended yet
+	Amended             bool              `json:"amended,omitempty"`          // it was changed since it was submitted
+	PriorityGranted     bool              `json:"priority_granted,omitempty"` // an operator gave it high priority
+	PendingDependencies int               `json:"awaits,omitempty"`           // how many have not ended yet
 
 	RerunOf          work.TaskID `json:"rerun_of,omitempty"` // the ended task that it replaces
 	RerunTask        work.TaskID `json:"rerun_as,omitempty"` // the task that replaces it

@@ -99,6 +99,7 @@ func (tc *taskControl) amend(t *Task, ev ChangeSpec) error {
 	amendment.Begin = ev.Begin
 	if ev.Priority != nil {
 		amendment.Priority = *ev.Priority
+		amendment.PriorityGranted = amendment.Priority == work.High && (ev.Operator || t.PriorityGranted)
 	}
 	if ev.MaxRuntime != nil {
 		amendment.MaxRuntime = *ev.MaxRuntime
@@ -124,6 +125,21 @@ func (tc *taskControl) amend(t *Task, ev ChangeSpec) error {
 	return nil
 }
 
+// ExtendLimit is a ChangeSpec whose MaxRuntime is added to the task's present time limit.
+type ExtendLimit struct{ ChangeSpec }
+
+func (ev ExtendLimit) apply(e *Engine) { onActiveTask(e, ev.Task, ev.ChangeSpec, e.taskControl.extend) }
+
+func (tc *taskControl) extend(t *Task, ev ChangeSpec) error {
+	if t.RunTimeLimit() == 0 {
+		return work.Conflictf("task %d has no time limit to add to: leave out the + to set one", t.ID)
+	}
+	if ev.MaxRuntime != nil {
+		ev.MaxRuntime = new(t.RunTimeLimit() + *ev.MaxRuntime)
+	}
+	return tc.amend(t, ev)
+}
+
 // specChangeFromCurrent returns a change that keeps the task's current settings, for the caller to modify. If pool is
 // not empty, it moves the task to that pool.
 func specChangeFromCurrent(t *Task, pool string) SpecChanged {
@@ -134,6 +150,7 @@ func specChangeFromCurrent(t *Task, pool string) SpecChanged {
 		MaxRuntime:         t.Spec.MaxRuntime,
 		TTL:                t.Spec.TTL,
 		RuntimeLimitExempt: t.Spec.RuntimeLimitExempt,
+		PriorityGranted:    t.PriorityGranted,
 		Amended:            true,
 	}
 }

@@ -22,6 +22,7 @@ func (ts *taskStore) applyChanged(f SpecChanged) {
 	t.Spec = f.ApplyTo(t.Spec)
 	t.expectedEnd = 0 // Drop the cached prediction.
 	t.Amended = f.Amended
+	t.PriorityGranted = f.PriorityGranted
 	if f.Pool != "" {
 		ts.changePool(t, ts.pools.byName[f.Pool], wasQueued || t.IsQueued())
 	}

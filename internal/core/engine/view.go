@@ -183,22 +183,6 @@ func (e *Engine) EstimateStarts(poolName string) map[work.TaskID]StartEstimate {
 	return e.estimator.estimateStarts(poolName)
 }
 
-// Positions gives the queue position of each eligible task of a pool, from 1. It walks the pool's queue.
-func (e *Engine) Positions(pool string) map[work.TaskID]int {
-	p := e.pools.byName[pool]
-	if p == nil {
-		return nil
-	}
-	out := make(map[work.TaskID]int, p.queue.Len())
-	for w := p.queue.Walk(e.pools.rank(p)); ; w.SkipTask() {
-		_, item, ok := w.Next()
-		if !ok {
-			return out
-		}
-		out[item.ID] = len(out) + 1
-	}
-}
-
 // CheckPriority returns an error if a spec has a priority that its tenant may not choose.
 func (e *Engine) CheckPriority(s *work.Spec) error {
 	if p := e.pools.byName[s.Pool]; p != nil {

@@ -103,7 +103,7 @@ func (s *taskAPI) getTask(ctx context.Context, in *struct {
 }
 
 func (s *taskAPI) explainTask(ctx context.Context, in *IDPath) (*response[apitype.Explanation], error) {
-	out, err := s.Loop.Explain(scopeOf(ctx), in.ID)
+	out, err := s.Loop.Explain(s.queueScope(ctx), in.ID)
 	s.workerNamer()(&out.Task)
 	return respond(out, err)
 }

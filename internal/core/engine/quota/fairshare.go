@@ -135,21 +135,43 @@ func (s *Shares) FairShare(now work.Time, tenant string) (used, entitled, effect
 	const epsilon = 1e-9 // Below this, the total is rounding error.
 	a := s.accounts[tenant]
 	used = a.decayedAt(now)
-	// The other tenants share what the models leave. Beside a large floor, all would otherwise be below their shares.
-	total, weights, left := s.total.decayedAt(now), s.weights, 1.0
+	total := s.total.decayedAt(now)
 	if m := s.accounts[work.ModelsTenant]; m != nil && m != a {
 		total -= m.decayedAt(now)
-		if m.active() {
-			weights, left = weights-m.weight, max(1-m.dominantShare, 0.01)
-		}
 	}
+	entitled, left := s.entitlement(a)
 	effective = max(a.dominantShare, left*used/max(total, epsilon))
 	// Where tenants may not share a GPU with each other, a fraction of a GPU counts as the whole GPU.
 	if a.sharedRemainder > 0 && !s.ledger.cluster.AllowsCrossTenantSharing(s.pool) {
 		capacity, _, _ := s.ledger.cluster.Capacity(s.pool)
 		effective = max(effective, fraction(a.allocated.milli+int64(a.sharedRemainder), int64(capacity)))
 	}
-	return used, left * fraction(a.weight, weights), effective
+	return used, entitled, effective
+}
+
+// entitlement returns an account's fair share, and what is left to be shared, as fractions of the pool. The other
+// tenants share what the models leave. Beside a large floor, all would otherwise be below their shares.
+func (s *Shares) entitlement(a *account) (entitled, left float64) {
+	weights, left := s.weights, 1.0
+	if m := s.accounts[work.ModelsTenant]; m != nil && m != a && m.active() {
+		weights, left = weights-m.weight, max(1-m.dominantShare, 0.01)
+	}
+	return left * fraction(a.weight, weights), left
+}
+
+// HeldOfShare is the GPUs that a tenant holds, divided by its fair share of the pool's GPUs. A tenant that is
+// alone in the pool has its share with any GPU, since nobody keeps the rest from it.
+func (s *Shares) HeldOfShare(tenant string) float64 {
+	a := s.accounts[tenant]
+	if a == nil || a.allocated.milli == 0 {
+		return 0
+	}
+	capacity, _, _ := s.ledger.cluster.Capacity(s.pool)
+	entitled, left := s.entitlement(a)
+	if entitled >= left {
+		return 1
+	}
+	return float64(a.allocated.milli) / max(math.Round(entitled*float64(capacity)), 1)
 }
 
 // WithQueued returns a copy for reading, in which a tenant has one more queued task.

@@ -143,8 +143,18 @@ func volumesOf(volumes []work.Volume) (out []apitype.Volume) {
 }
 
 func setExpectedStart(t *apitype.Task, at engine.StartEstimate) {
-	t.ExpectedStart = knownTime(at.Likely)
-	t.ExpectedStartLate = knownTime(at.Late)
+	t.ExpectedStart, t.StartBy, t.MayStartSooner = expectedStart(at), knownTime(at.AtLatest), at.MaybeSooner
+	if t.ExpectedStart != nil {
+		t.ExpectedStartLate = knownTime(at.Late)
+	}
+}
+
+// expectedStart leaves out a time that is neither an estimate nor comes with a bound.
+func expectedStart(at engine.StartEstimate) *time.Time {
+	if at.RestsOnLimit && at.AtLatest == 0 {
+		return nil
+	}
+	return knownTime(at.Likely)
 }
 
 // addSchedule adds a task's times, limits and dependencies.

@@ -15,6 +15,9 @@ func (r Reader) Explain(scope Scope, id work.TaskID) (out apitype.Explanation, e
 	st := r.lock()
 	defer st.Unlock()
 	if _, err := st.findTask(scope, id); err != nil {
+		if t := st.Task(id); t != nil && scope.WholeQueue && !t.HasEnded() { // The caller can list it, so its existence is no secret.
+			err = work.Forbiddenf("task %d belongs to %s and is %s: gpupool ps --everyone shows its size, place and times", id, t.Tenant(), t.State)
+		}
 		return out, err
 	}
 	explained, err := st.Explain(id)
@@ -27,6 +30,7 @@ func (r Reader) Explain(scope Scope, id work.TaskID) (out apitype.Explanation, e
 		Code:    string(explained.Reason.Code),
 		Message: explained.Reason.Msg,
 		Ahead:   explained.Ahead,
+		Behind:  describeBehind(scope, explained),
 	}
 	out.Task.Reason = reasonToAPI(explained.Reason)
 	out.Task.Borrowed = st.DescribeBorrowing(t)
@@ -58,7 +62,7 @@ func (r Reader) Explain(scope Scope, id work.TaskID) (out apitype.Explanation, e
 		left := limit - t.LimitUsed(st.Now())
 		out.RunLeft = work.FormatSeconds(max(left, 0))
 	}
-	for _, note := range []string{explained.Overtaking, explained.CutShort, explained.PoolFallback, explained.Faults} {
+	for _, note := range []string{explained.BoundCaveat, explained.Overtaking, explained.CutShort, explained.PoolFallback, explained.Faults} {
 		if note != "" {
 			out.Detail = append(out.Detail, note)
 		}
@@ -70,6 +74,30 @@ func (r Reader) Explain(scope Scope, id work.TaskID) (out apitype.Explanation, e
 		detail("allocation or start failed %d time(s) so far", t.AllocFailures)
 	}
 	return out, nil
+}
+
+// describeBehind says whose tasks a queued task waits behind, and why. It names only a tenant whose tasks the caller sees.
+func describeBehind(scope Scope, x engine.Explanation) string {
+	b := x.Behind
+	if b.Tasks == 0 {
+		return ""
+	}
+	whose := "another tenant"
+	switch {
+	case b.Tenant == x.Task.Tenant():
+		whose = "its own tenant"
+	case scope.WholeQueue || scope.Includes(b.Tenant):
+		whose = b.Tenant
+	}
+	tasks := "a task"
+	if b.Tasks > 1 {
+		tasks = fmt.Sprint(b.Tasks, " tasks")
+	}
+	others := ""
+	if x.Ahead > b.Tasks {
+		others = fmt.Sprintf(" (and %d more)", x.Ahead-b.Tasks)
+	}
+	return fmt.Sprintf("it is behind %s of %s%s, because %s", tasks, whose, others, b.Why)
 }
 
 // addQueueDetails adds the details that only a queued task has.
@@ -84,6 +112,9 @@ func (st *State) addQueueDetails(out *apitype.Explanation, explained engine.Expl
 			At:       knownTime(r.ExpectedAt(st.Now())),
 			GPUs:     []int{},
 			Yielding: len(r.ReclaimVictims) + len(r.OtherVictims), // tasks that are being preempted for it
+		}
+		if explained.Start.RestsOnLimit { // Its time is a bound, which the task has.
+			out.Reservation.At = nil
 		}
 		for _, p := range r.Parts {
 			for _, s := range p.Slices {

@@ -165,7 +165,7 @@ func (r Reader) NextGPU(pool, tenant string) apitype.NextGPU {
 		}
 	}
 	if out.Available == 0 {
-		out.Start = knownTime(next.Start)
+		out.Start, out.StartBy, out.MayStartSooner = expectedStart(next.Start), knownTime(next.Start.AtLatest), next.Start.MaybeSooner
 	}
 	return out
 }

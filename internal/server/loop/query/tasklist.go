@@ -146,6 +146,8 @@ func redacted(t apitype.Task) apitype.Task {
 		RunsUntil:         t.RunsUntil,
 		ExpectedStart:     t.ExpectedStart,
 		ExpectedStartLate: t.ExpectedStartLate,
+		StartBy:           t.StartBy,
+		MayStartSooner:    t.MayStartSooner,
 		Array:             t.Array,
 		Index:             t.Index,
 		Size:              t.Size,

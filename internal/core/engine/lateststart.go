@@ -1,0 +1,172 @@
+package engine
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/gpupool/gpupool/internal/core/forecast"
+	"github.com/gpupool/gpupool/internal/core/work"
+)
+
+// A time limit says when a task ends at the latest, not when it is likely to. A start that follows from one is shown as
+// a bound. That bound comes from a simulation of its own, in which no prediction has a part: every task runs to its
+// limit, a fraction takes a whole GPU, and tasks start strictly in order.
+
+const (
+	// startSlack covers the time from a release until the next task's limit begins to count.
+	startSlack = time.Minute
+	// maxBoundSearches is how many kinds of request get a bound. Each costs a search of the pool.
+	maxBoundSearches = 32
+)
+
+// isPrediction reports whether a forecast rests on earlier runs or an estimate, and not merely on a time limit.
+func isPrediction(f forecast.Forecast) bool { return f.HasEvidence() && f.Basis != forecast.None }
+
+func (es *estimator) hasUnknownLength(l *Lease) bool {
+	return !l.Closing && !isPrediction(es.predictor.timeLeft(l.task))
+}
+
+// awaitsLimit reports whether a reservation's start is the time limit of a task of unknown length.
+func (es *estimator) awaitsLimit(r *Reservation) bool {
+	decides := func(l *Lease) bool { return es.hasUnknownLength(l) && es.latestReleaseTime(l.task) >= r.At }
+	return !r.preempts() && anyGPU(r.Parts, func(g int) bool { return slices.ContainsFunc(es.leasesOnGPU(g), decides) })
+}
+
+// latestStarts bounds the starts of the tasks of a simulation that has run. It leaves out those that have no bound, and
+// does nothing unless some start rests on a time limit.
+func (es *estimator) latestStarts(p *pool, simulated []queuedTask) map[work.TaskID]work.Time {
+	if !slices.ContainsFunc(simulated, func(x queuedTask) bool { return x.startsAtLimit }) {
+		return nil
+	}
+	sim := es.releasesAtLimits(p)
+	unbounded := es.addQueueAtLimits(sim, simulated)
+	slices.SortFunc(sim.runningReleases, gpuRelease.compare)
+	sim.run(false /* allowBackfill */)
+	out := map[work.TaskID]work.Time{}
+	for _, x := range sim.queue {
+		if x.start != 0 && !unbounded[x.task.ID] {
+			out[x.task.ID] = truncateToMinute(x.start.Add(time.Minute))
+		}
+	}
+	return out
+}
+
+// releasesAtLimits returns a simulation in which each GPU is released whole, at the last time limit of its tasks.
+func (es *estimator) releasesAtLimits(p *pool) *simulation {
+	groups, groupOf := es.gpuGroups(p)
+	sim := &simulation{now: es.now, groups: groups}
+	for i, group := range groups {
+		groups[i].reservation = nil // Tasks with reservations go first instead.
+		if group.booking != nil {
+			sim.runningReleases = append(sim.runningReleases, gpuRelease{at: group.booking.To, group: i})
+		}
+	}
+	floor := es.placer.floorGPUs(p)
+	for _, g := range es.cluster.GPUs {
+		usable := es.cluster.Usable(g.Number) || g.Reserved
+		if es.hostAt(g.Host).Pool != p.Name || !usable || slices.Contains(floor, g.Number) {
+			continue
+		}
+		at := es.now
+		for _, l := range es.leasesOnGPU(g.Number) {
+			at = max(at, es.releaseAtLimit(l))
+		}
+		if at < never {
+			sim.runningReleases = append(sim.runningReleases,
+				gpuRelease{at: at, model: es.cluster.ModelOf(g.Number), milli: 1000, group: groupOf[g.Number]})
+		}
+	}
+	return sim
+}
+
+// addQueueAtLimits adds the tasks to sim. It returns those that take their turn in it, but may wait longer for a limit
+// of their tenant or array.
+func (es *estimator) addQueueAtLimits(sim *simulation, simulated []queuedTask) (unbounded map[work.TaskID]bool) {
+	unbounded, hasEarlier := map[work.TaskID]bool{}, map[string]bool{}
+	fitsAt := map[*subQueueRequest]work.Time{}
+	var reserved, others []queuedTask
+	for _, x := range simulated {
+		if x.unschedulable && !x.blocked {
+			continue
+		}
+		t := x.task
+		if fitsAt[x.subQueueRequest] == 0 {
+			fitsAt[x.subQueueRequest] = never
+			if len(fitsAt) <= maxBoundSearches {
+				fitsAt[x.subQueueRequest] = es.fitAtLimits(t)
+			}
+		}
+		bounded := queuedTask{
+			subQueueRequest:          &subQueueRequest{models: x.models, milli: es.wholeMilli(t)},
+			task:                     t,
+			notBefore:                fitsAt[x.subQueueRequest],
+			latestStartBeforeBooking: x.latestStartBeforeBooking,
+		}
+		if end := es.latestReleaseTime(t); end < never {
+			bounded.runTime = end.Add(startSlack) - es.now
+		}
+		mayReachLimit := es.placer.quota.HasLimits(t.Tenant()) || t.subQueueKey.Array != 0
+		unbounded[x.task.ID] = x.blocked || mayReachLimit && hasEarlier[t.Tenant()]
+		hasEarlier[t.Tenant()] = true
+		if bounded.notBefore < never { // An empty release makes the simulation stop then.
+			sim.runningReleases = append(sim.runningReleases, gpuRelease{at: bounded.notBefore})
+		}
+		if t.Reservation() != nil {
+			reserved = append(reserved, bounded)
+		} else {
+			others = append(others, bounded)
+		}
+	}
+	sim.queue = append(reserved, others...)
+	return unbounded
+}
+
+// wholeMilli is a task's size if each member takes whole GPUs.
+func (es *estimator) wholeMilli(t *Task) int {
+	r := t.request()
+	return 1000 * max(r.GPUs, 1) * r.MemberCount()
+}
+
+// fitAtLimits is when a task would fit if it were alone in the queue. Unlike the simulation, it knows of hosts, CPUs and
+// memory.
+func (es *estimator) fitAtLimits(t *Task) work.Time {
+	defer es.reinstateReservations(t.pool, es.suspendReservations(t.pool.Reservations))
+	defer es.placer.hideForbidden(t)()
+	if _, at, ok := es.cluster.EarliestFit(es.placer.query(t), es.now, leaseLimits{leaseForecasts{es.predictor, t}}); ok {
+		return max(at, es.now)
+	}
+	return never
+}
+
+// leaseLimits is like leaseForecasts, but each lease lasts until its time limit.
+type leaseLimits struct{ leaseForecasts }
+
+// ExpectedEnd returns when o's lease ends at the latest.
+func (f leaseLimits) ExpectedEnd(o work.Owner) work.Time {
+	if l := f.leaseOf(o); l != nil {
+		return f.releaseAtLimit(l)
+	}
+	return f.now
+}
+
+func (en *env) releaseAtLimit(l *Lease) work.Time {
+	if l.Closing {
+		return en.now.Add(en.grace(l.task))
+	}
+	return en.latestReleaseTime(l.task)
+}
+
+// describeBound names what can make a task miss its StartEstimate.AtLatest. It returns "" if the task has none.
+func (ex *explainer) describeBound(t *Task, x Explanation) string {
+	if x.Start.AtLatest == 0 {
+		return ""
+	}
+	causes := []string{"the order of the queue changes", "a later task passes", "a time limit is extended or renewed", "the pool loses GPUs"}
+	if r := t.request(); x.Behind.Tasks > 0 && (len(ex.cluster.Hosts) > 1 || cmp.Or(r.CPUMilli, r.MemMiB) > 0) {
+		causes = append(causes, "the tasks ahead leave no host with enough GPUs, CPUs and memory")
+	}
+	last := len(causes) - 1
+	return "it starts later than that only if " + strings.Join(causes[:last], ", ") + ", or " + causes[last]
+}

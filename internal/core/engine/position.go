@@ -1,0 +1,123 @@
+package engine
+
+import (
+	"iter"
+
+	"github.com/gpupool/gpupool/internal/core/queue"
+	"github.com/gpupool/gpupool/internal/core/work"
+)
+
+// expectedOrder is the order in which a pool's queued tasks are expected to start. Each start lowers the rank of its
+// tenant's other tasks, so the ranks of one moment would put a whole sweep ahead of a colleague who is in fact next.
+type expectedOrder struct {
+	pools        *poolStore
+	pool         *pool
+	startedMilli map[string]int // by tenant, the tasks that all has yielded; they count as running
+}
+
+func (ps *poolStore) expectedOrder(p *pool) expectedOrder {
+	return expectedOrder{ps, p, map[string]int{}}
+}
+
+// all yields each task with the rank that it has when its turn comes. It uses the queue's one Walk.
+func (o expectedOrder) all() iter.Seq2[*Task, queue.Rank] {
+	return func(yield func(*Task, queue.Rank) bool) {
+		rank, milli := o.pools.rankAssuming(o.pool, o.startedMilli), map[*queue.SubQueue]int{}
+		for w := o.pool.queue.Walk(rank); ; w.SkipTask() {
+			subQueue, item, ok := w.Next()
+			if !ok {
+				return
+			}
+			t := o.pools.tasks[item.ID]
+			if !yield(t, rank(subQueue, item)) {
+				return
+			}
+			if _, known := milli[subQueue]; !known {
+				milli[subQueue] = o.pools.minMilli(t)
+			}
+			o.startedMilli[subQueue.Tenant] += milli[subQueue]
+		}
+	}
+}
+
+// Behind says whose tasks a queued task waits behind. It is zero if the task is next.
+type Behind struct {
+	Tenant string // the tenant with the most tasks ahead, or else the one that has the reservation
+	Tasks  int    // that tenant's tasks ahead
+	Why    string // a clause that follows "because"
+}
+
+// position counts the tasks that are expected to start before t, and says whose they mostly are.
+func (ex *explainer) position(t *Task) (ahead int, behind Behind) {
+	type tenantsTasks struct {
+		count int
+		first *Task
+		rank  queue.Rank
+	}
+	byTenant := map[string]tenantsTasks{}
+	for other, rank := range ex.pools.expectedOrder(t.pool).all() {
+		if other == t {
+			if most := byTenant[behind.Tenant]; ahead > 0 {
+				behind.Why = whyAhead(most.first, t, most.rank, rank)
+			}
+			break
+		}
+		ahead++
+		x := byTenant[other.Tenant()]
+		if x.count++; x.count == 1 {
+			x.first, x.rank = other, rank
+		}
+		byTenant[other.Tenant()] = x
+		if x.count > behind.Tasks {
+			behind = Behind{Tenant: other.Tenant(), Tasks: x.count}
+		}
+	}
+	if r := t.pool.backfillReservation(); ahead == 0 && r != nil && r.Task != t.ID {
+		if owner := ex.tasks[r.Task]; !ex.pools.mayTakeReservationOf(t, owner) {
+			behind = Behind{owner.Tenant(), 1, "GPUs were reserved for that task before this one was first"}
+		}
+	}
+	return ahead, behind
+}
+
+// whyAhead names what puts other before t.
+func whyAhead(other, t *Task, otherRank, rank queue.Rank) string {
+	otherHeadStart, headStart := other.SortKey-otherRank.SortKey, t.SortKey-rank.SortKey
+	decidedByClass := otherRank.Class < rank.Class
+	switch {
+	case otherRank.Class == queue.Woken:
+		return "a parked task gets its GPUs back first"
+	case decidedByClass && otherRank.Class == queue.Guaranteed:
+		return "work within a guaranteed quota or the models' floor goes first"
+	case decidedByClass && otherRank.Class == queue.RestrictedHigh:
+		return "an admin has allowed that work high priority"
+	case decidedByClass && rank.Class == queue.AboveFloor:
+		return "models above their floor get only GPUs that no task wants"
+	case decidedByClass && other.Tenant() != t.Tenant():
+		return usedLess
+	case other.moreUrgentThan(t):
+		return "that work has a higher priority"
+	case other.EligibleSince <= t.EligibleSince:
+		return "that work was queued earlier"
+	case other.Tenant() != t.Tenant() && otherHeadStart > headStart:
+		return usedLess
+	case t.losesPosition():
+		return "this task was requeued at the back"
+	}
+	return "that work is expected to be shorter, or has a nearer deadline"
+}
+
+const usedLess = "your tenant has recently used more of its fair share, counting its tasks that are ahead"
+
+// Positions gives the queue position of each eligible task of a pool, from 1. It walks the pool's queue.
+func (e *Engine) Positions(pool string) map[work.TaskID]int {
+	p := e.pools.byName[pool]
+	if p == nil {
+		return nil
+	}
+	out := make(map[work.TaskID]int, p.queue.Len())
+	for t := range e.pools.expectedOrder(p).all() {
+		out[t.ID] = len(out) + 1
+	}
+	return out
+}
