@@ -71,11 +71,17 @@ func (tc jobCase) run(t *testing.T) {
 	if err != nil {
 		exit = err.Error()
 	}
-	for _, name := range []string{"slurm-7.out", "mail"} {
-		text, _ := os.ReadFile(filepath.Join(dir, name)) // Not every job writes them.
-		output = append(output, text...)
+	if written, err := os.ReadFile(filepath.Join(dir, "slurm-7.out")); err == nil { // It is a batch job.
+		for line := range strings.Lines(string(written)) {
+			if !strings.Contains(string(output), line) {
+				t.Errorf("the task's log lacks %q: %q", line, output)
+			}
+		}
+		output = written
 	}
-	variable := regexp.MustCompile(`the job's output is in .*\n| AT [-0-9T:]+`)
+	mail, _ := os.ReadFile(filepath.Join(dir, "mail")) // Not every job sends any.
+	output = append(output, mail...)
+	variable := regexp.MustCompile(` AT [-0-9T:]+`)
 	if got := strings.TrimSpace(variable.ReplaceAllString(string(output), "")); got != tc.want || exit != tc.wantExit {
 		t.Errorf("got %q, exit %q\nwant %q, exit %q", got, exit, tc.want, tc.wantExit)
 	}

@@ -42,6 +42,7 @@ type supervisor struct {
 	fromSbatch  bool
 	env         []string
 	began       time.Time // with a monotonic reading
+	finishTails []func()  // see tail
 }
 
 // status is how a program ended. After a signal, code is 128 plus its number.
@@ -99,6 +100,9 @@ func (prog *Program) Supervise(ctx context.Context, args []string) error {
 	if err == nil {
 		setProcessName(name)
 		result, err = s.watch(ctx, run, signals)
+	}
+	for _, finish := range s.finishTails {
+		finish()
 	}
 	cleanUp()
 	if result.signal != 0 {
@@ -164,7 +168,7 @@ func (s *supervisor) countRestarts(ctx context.Context) int {
 	return task.Restarts
 }
 
-// redirect replaces the supervisor's streams with the job's files.
+// redirect replaces the supervisor's streams with the job's files, which are copied to the task's log.
 func (s *supervisor) redirect() error {
 	dir, err := os.Getwd()
 	if err != nil {
@@ -181,13 +185,18 @@ func (s *supervisor) redirect() error {
 		return err
 	}
 	fmt.Fprintf(s.Out, "the job's output is in %s\n", stdout.Name()) // for gpupool logs
+	logOut, logErr := s.Out, s.Err
 	s.Out, s.Err = stdout, stdout
+	s.finishTails = append(s.finishTails, tail(logOut, stdout))
 	if pattern := s.Options.Get("error"); pattern != "" {
 		stderr, err := program.OpenOutput(values.Expand(pattern, dir), flags)
 		if err != nil {
 			return err
 		}
 		s.Err = stderr
+		if !sameFile(stdout, stderr) {
+			s.finishTails = append(s.finishTails, tail(logErr, stderr))
+		}
 	}
 	s.In, err = os.Open(values.Expand(cmp.Or(s.Options.Get("input"), os.DevNull), dir))
 	return err
