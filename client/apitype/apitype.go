@@ -39,9 +39,9 @@ type TaskSpec struct {
 	SignalTo  string   `json:"signal,omitempty" enum:"all,leader" doc:"Which processes get SIGTERM: all at once, or only the first. By default, those that handle it, and then the rest"`
 	TTL       string   `json:"ttl,omitempty" format:"span-or-none" maxLength:"32" doc:"Queue TTL, after which the task expires; default: the pool's; none for no limit" example:"1h"`
 
-	MaxRuntime string            `json:"max_runtime,omitempty" format:"span" maxLength:"32" doc:"Time limit over all attempts, after which the task is stopped and fails; default: no limit" example:"4h"`
+	MaxRuntime string            `json:"max_runtime,omitempty" format:"time-limit" maxLength:"32" doc:"Time limit over all attempts, after which the task is stopped and fails; default: no limit" example:"4h"`
 	Retries    int               `json:"retries,omitempty" minimum:"0" maximum:"100" doc:"How many times to restart the task if it fails" example:"3"`
-	Estimate   string            `json:"estimate,omitempty" format:"span" maxLength:"32" doc:"Expected run time; helps the task to be backfilled" example:"2h"`
+	Estimate   string            `json:"estimate,omitempty" format:"written-span" maxLength:"32" doc:"Expected run time; helps the task to be backfilled" example:"2h"`
 	Checkpoint string            `json:"checkpoint_every,omitempty" format:"span" maxLength:"32" doc:"How often the task checkpoints; used to choose preemption victims" example:"15m"`
 	Deadline   string            `json:"deadline,omitempty" format:"time" maxLength:"64" doc:"Time by which the task should finish (RFC 3339); it is scheduled to meet this if possible" example:"2026-12-03T08:00:00Z"`
 	After      []uint64          `json:"after,omitempty" maxItems:"1000" doc:"Tasks of the same tenant that must succeed first; the first task of an array stands for the whole array"`
@@ -82,7 +82,7 @@ type TaskSpec struct {
 // unchanged.
 type TaskChange struct {
 	Priority   string `json:"priority,omitempty" enum:"high,normal,low"`
-	MaxRuntime string `json:"max_runtime,omitempty" format:"span-or-none" maxLength:"32" doc:"Time limit over all attempts; none for no limit" example:"4h"`
+	MaxRuntime string `json:"max_runtime,omitempty" format:"time-limit-change" maxLength:"32" doc:"Time limit over all attempts; none for no limit; +2h adds to the present one" example:"4h"`
 	TTL        string `json:"ttl,omitempty" format:"span-or-none" maxLength:"32" doc:"Queue TTL; none for no limit" example:"1h"`
 	Begin      string `json:"begin,omitempty" format:"time" maxLength:"64" doc:"Earliest start (RFC 3339); a time in the past means at once" example:"2026-12-03T22:00:00Z"`
 }
@@ -309,6 +309,7 @@ type Explanation struct {
 	Behind  string   `json:"behind,omitempty" doc:"Whose tasks it waits behind and why, as a sentence"`
 	Detail  []string `json:"detail,omitempty" doc:"Its allocations and their start times, as sentences"`
 	Sooner  []string `json:"sooner,omitempty" doc:"Suggestions for starting sooner, as sentences"`
+	Actions []string `json:"actions,omitempty" doc:"Which of park, resize, preempt and rerun the task allows now"`
 	RunLeft string   `json:"run_left,omitempty" doc:"Time left until its time limit"`
 
 	Reservation *Reservation `json:"reservation,omitempty" doc:"Resources reserved for it"`

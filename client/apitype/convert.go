@@ -72,11 +72,15 @@ func (s TaskSpec) Work() (work.Spec, error) {
 
 // addScheduling adds the task's time limits, dependencies and array.
 func (s TaskSpec) addScheduling(out work.Spec) (work.Spec, error) {
+	limit, err := work.ParseTimeLimit(s.MaxRuntime)
+	if err != nil {
+		return out, work.Invalidf("invalid max_runtime %q: expected %s", s.MaxRuntime, work.TimeLimitForms)
+	}
+	out.MaxRuntime = limit
 	for _, x := range []struct {
 		name, text string
 		to         *time.Duration
 	}{
-		{"max_runtime", s.MaxRuntime, &out.MaxRuntime},
 		{"estimate", s.Estimate, &out.Estimate},
 		{"checkpoint_every", s.Checkpoint, &out.CheckpointInterval},
 	} {
@@ -102,7 +106,7 @@ func (s TaskSpec) addScheduling(out work.Spec) (work.Spec, error) {
 		}
 		out.Array = &a
 	}
-	err := s.addBatch(&out)
+	err = s.addBatch(&out)
 	return out, err
 }
 
@@ -212,8 +216,12 @@ func (c TaskChange) Work() (priority *work.Priority, maxRuntime, ttl *time.Durat
 		}
 		priority = &p
 	}
-	if maxRuntime, err = parseLimitChange("max_runtime", c.MaxRuntime); err != nil {
-		return nil, nil, nil, err
+	if c.MaxRuntime != "" {
+		limit, err := work.ParseTimeLimit(c.MaxRuntime)
+		if err != nil {
+			return nil, nil, nil, work.Invalidf("invalid max_runtime %q: expected %s", c.MaxRuntime, work.TimeLimitForms)
+		}
+		maxRuntime = &limit
 	}
 	if ttl, err = parseLimitChange("ttl", c.TTL); err != nil {
 		return nil, nil, nil, err
@@ -221,7 +229,10 @@ func (c TaskChange) Work() (priority *work.Priority, maxRuntime, ttl *time.Durat
 	return priority, maxRuntime, ttl, nil
 }
 
-// parseLimitChange parses the new value of a time limit. It returns nil for an empty text, and 0 for "none".
+// Extends reports whether MaxRuntime is added to the task's present time limit.
+func (c TaskChange) Extends() bool { return strings.HasPrefix(strings.TrimSpace(c.MaxRuntime), "+") }
+
+// parseLimitChange parses the new value of a limit. It returns nil for an empty text, and 0 for "none".
 func parseLimitChange(field, text string) (limit *time.Duration, err error) {
 	if text != "" {
 		limit = new(time.Duration)

@@ -1,8 +1,10 @@
 package cmdenv
 
 import (
+	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 	"unicode"
@@ -15,12 +17,15 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// TaskRef is a task argument: an ID (17), an index of an array (12[3]), or a name (train).
+// TaskRef is a task argument: an ID (17), an index of an array (12[3]), several of them (12[0-39]), or a name (train).
 type TaskRef struct {
-	id      uint64
-	index   int
-	indexed bool
-	name    string
+	id       uint64
+	index    int
+	indexed  bool
+	name     string
+	indices  *work.Array // several indices; Expand replaces such a reference
+	whole    bool        // all of array id
+	resolved uint64      // the task's ID, if Expand has found it
 }
 
 // ParseRef parses a reference to a task.
@@ -34,12 +39,98 @@ func ParseRef(s string) (TaskRef, error) {
 	if !indexed && strings.ContainsFunc(s, unicode.IsLetter) {
 		return TaskRef{name: s}, nil
 	}
-	index, closed := strings.CutSuffix(rest, "]")
-	n, err := strconv.ParseUint(index, 10, 31)
-	if !isID || !closed || err != nil {
-		return TaskRef{}, Usagef("expected a task ID or name, such as 17, or 12[3] for an array task, got %q: gpupool ps lists them", s)
+	if inner, closed := strings.CutSuffix(rest, "]"); isID && closed {
+		if n, err := strconv.ParseUint(inner, 10, 31); err == nil {
+			return TaskRef{id: id, index: int(n), indexed: true}, nil
+		}
+		if strings.HasSuffix(inner, "…") { // A table has shortened the indices of a whole array.
+			return TaskRef{id: id, whole: true}, nil
+		}
+		if indices, err := work.ParseArray(inner); err == nil {
+			return TaskRef{id: id, indices: &indices}, nil
+		}
 	}
-	return TaskRef{id: id, index: int(n), indexed: true}, nil
+	return TaskRef{}, Usagef("expected a task ID or name, such as 17, 12[3] for an array task, or 12[0-9], got %q: gpupool ps lists them", s)
+}
+
+// Expand replaces each reference to several indices by one to their array if they are all of it, and otherwise by one
+// for each index.
+func Expand(ctx context.Context, api *client.Client, refs []TaskRef) (out []TaskRef, err error) {
+	for _, r := range refs {
+		if r.indices == nil {
+			out = append(out, r)
+			continue
+		}
+		id, array, err := arrayOf(ctx, api, r.id)
+		if err != nil {
+			return nil, err
+		}
+		var each []TaskRef
+		for i := range r.indices.Size() {
+			position, err := positionIn(id, array, r.indices.Index(i))
+			if err != nil {
+				return nil, err
+			}
+			each = append(each, TaskRef{id: id, index: r.indices.Index(i), indexed: true, resolved: id + position})
+		}
+		if len(each) == array.Size() {
+			each = []TaskRef{{id: id, whole: true}}
+		}
+		out = append(out, each...)
+	}
+	return out, nil
+}
+
+// arrayOf returns the ID and the indices of a task's array.
+func arrayOf(ctx context.Context, api *client.Client, id uint64) (uint64, work.Array, error) {
+	t, err := api.Task(ctx, id)
+	if err != nil {
+		return 0, work.Array{}, err
+	}
+	array, err := work.ParseArray(t.ArraySpec)
+	if t.Array == 0 || err != nil {
+		return 0, array, fmt.Errorf("task %d is not part of an array: use %d", id, id)
+	}
+	return t.Array, array, nil
+}
+
+func positionIn(id uint64, array work.Array, index int) (uint64, error) {
+	position, ok := array.Position(index)
+	if !ok {
+		return 0, fmt.Errorf("array %d has no index %d: its indices are %s", id, index, array)
+	}
+	return uint64(position), nil
+}
+
+// HasAllIndices reports whether r names an array by all of its indices, as ps prints it. r must have passed Expand.
+func (r TaskRef) HasAllIndices() bool { return r.whole }
+
+// ResolveOne is Resolve for a command that takes one task. Of several, it takes the first that runs, or else the first
+// that has not ended, and says so.
+func (env *Env) ResolveOne(ctx context.Context, api *client.Client, r TaskRef) (uint64, error) {
+	if r.indices == nil && !r.whole {
+		return r.Resolve(ctx, api)
+	}
+	refs, err := Expand(ctx, api, []TaskRef{r})
+	if err != nil {
+		return 0, err
+	}
+	tasks, err := client.All(api.Tasks(ctx, client.TaskQuery{IDs: []uint64{refs[0].id}, Brief: true}))
+	if err != nil {
+		return 0, err
+	}
+	if !refs[0].whole {
+		tasks = slices.DeleteFunc(tasks, func(t apitype.Task) bool {
+			_, named := r.indices.Position(*t.Index)
+			return !named
+		})
+	}
+	rows, _ := format.FoldSweeps(tasks)
+	if len(rows) == 0 {
+		return refs[0].Resolve(ctx, api)
+	}
+	env.PrintErrf("this command takes one task: using %s\n", format.TaskRef(rows[0]))
+	return rows[0].ID, nil
 }
 
 // ParseRefs parses all references, so that a typo is reported before any request is sent.
@@ -55,27 +146,21 @@ func ParseRefs(args []string) ([]TaskRef, error) {
 	return out, nil
 }
 
-// Resolve returns the task's ID. An array task's ID is the array's ID plus the position of its index.
+// Resolve returns the task's ID. An array task's ID is the array's ID plus the position of its index. A
+// reference to several indices must have passed Expand.
 func (r TaskRef) Resolve(ctx context.Context, api *client.Client) (uint64, error) {
 	if r.name != "" {
 		return findByName(ctx, api, r.name)
 	}
-	if !r.indexed {
-		return r.id, nil
+	if !r.indexed || r.resolved != 0 {
+		return cmp.Or(r.resolved, r.id), nil
 	}
-	t, err := api.Task(ctx, r.id)
+	id, array, err := arrayOf(ctx, api, r.id)
 	if err != nil {
 		return 0, err
 	}
-	a, err := work.ParseArray(t.ArraySpec)
-	if t.Array == 0 || err != nil {
-		return 0, fmt.Errorf("task %d is not part of an array: use %d", r.id, r.id)
-	}
-	position, ok := a.Position(r.index)
-	if !ok {
-		return 0, fmt.Errorf("array %d has no index %d: its indices are %s", t.Array, r.index, t.ArraySpec)
-	}
-	return t.Array + uint64(position), nil
+	position, err := positionIn(id, array, r.index)
+	return id + position, err
 }
 
 // IsWholeArray reports whether r, which resolves to t, refers to t's whole array. That is the case if r is the array's
@@ -87,10 +172,10 @@ func (r TaskRef) IsWholeArray(t apitype.Task) bool {
 // IsFirstIndex reports whether r, which resolves to id, names the index whose task has the array's own ID.
 func (r TaskRef) IsFirstIndex(id uint64) bool { return r.indexed && r.id >= id }
 
-// Select returns the tasks to which a change applies. The name of an array selects its unfinished tasks, and any other
-// reference only id, to which it resolves.
+// Select returns the tasks to which a change applies. An array's name or all of its indices select its unfinished tasks,
+// and any other reference only id, to which it resolves.
 func (r TaskRef) Select(ctx context.Context, api *client.Client, id uint64) (ids []uint64, err error) {
-	if r.name != "" {
+	if r.whole || r.name != "" {
 		var tasks []apitype.Task
 		tasks, err = client.All(api.Tasks(ctx, client.TaskQuery{IDs: []uint64{id}, States: []string{"active"}, Brief: true}))
 		for _, t := range tasks {
@@ -164,7 +249,7 @@ func (env *Env) OnTask(f func(ctx context.Context, api *client.Client, id uint64
 		if err != nil {
 			return err
 		}
-		id, err := r.Resolve(c.Context(), api)
+		id, err := env.ResolveOne(c.Context(), api, r)
 		if err != nil {
 			return err
 		}

@@ -34,6 +34,17 @@ func NormalizeFlags(c *cobra.Command) {
 	}
 }
 
+// RefusesPlus annotates a flag that replaces a TTL. Its user would expect +1h to add.
+const RefusesPlus = "refuses-plus"
+
+// ttlWithoutPlus leaves a value with a + as it is, which the API refuses.
+func ttlWithoutPlus(text string) string {
+	if strings.HasPrefix(text, "+") {
+		return text
+	}
+	return apiTTL(text)
+}
+
 type normalizedFlag struct {
 	pflag.Value
 	normalize func(string) string
@@ -68,6 +79,9 @@ func normalizerOf(f *pflag.Flag) func(string) string {
 	case "grace", "estimate", "checkpoint-every", "for", "first-token", "next-token":
 		return APIDuration
 	case "ttl":
+		if f.Annotations[RefusesPlus] != nil {
+			return ttlWithoutPlus
+		}
 		return apiTTL
 	case "lease-ttl":
 		return singleUnitDuration

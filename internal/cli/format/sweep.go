@@ -36,6 +36,11 @@ func (s Sweeps) Ref(t apitype.Task) string {
 	if len(s[t.Array]) < 2 {
 		return TaskRef(t)
 	}
+	return ArrayRef(t)
+}
+
+// ArrayRef names the whole array of a task, as in 12[0-39]. Every command accepts it.
+func ArrayRef(t apitype.Task) string {
 	return fmt.Sprintf("%d[%s]", t.Array, Truncate(t.ArraySpec, 16))
 }
 
@@ -47,8 +52,12 @@ func (s Sweeps) State(t apitype.Task) string {
 	var states []string
 	counts := map[string]int{}
 	for _, x := range s[t.Array] {
-		if counts[x.State]++; counts[x.State] == 1 {
-			states = append(states, x.State)
+		state := x.State
+		if x.Held {
+			state = "held"
+		}
+		if counts[state]++; counts[state] == 1 {
+			states = append(states, state)
 		}
 	}
 	for i, state := range states {
@@ -60,6 +69,9 @@ func (s Sweeps) State(t apitype.Task) string {
 // Placement is the function of that name, for all tasks of a folded array.
 func (s Sweeps) Placement(t apitype.Task) string {
 	if len(s[t.Array]) > 1 {
+		if t.Terminal() { // Its tasks have ended in different ways, which State counts.
+			return ""
+		}
 		t.Members, t.Exit = nil, nil
 		for _, x := range s[t.Array] {
 			t.Members = append(t.Members, x.Members...)

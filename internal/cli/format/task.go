@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"encoding/json"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -106,7 +107,7 @@ func StartTime(t apitype.Task, now time.Time) string {
 	return "~" + Clock(*t.ExpectedStart, now)
 }
 
-// Placement returns a task's hosts and slices, or else its exit code or the reason why it is queued.
+// Placement returns a task's hosts and slices, or else why it has ended or is queued.
 func Placement(t apitype.Task) string {
 	var out []string
 	for _, m := range t.Members {
@@ -114,19 +115,37 @@ func Placement(t apitype.Task) string {
 		if len(m.Slices) > 0 {
 			at += ":" + List(m.Slices, "+", sliceText)
 		}
-		out = append(out, at)
+		if at != "" && !slices.Contains(out, at) { // A pod may have no node yet, and another tenant's slices are hidden.
+			out = append(out, at)
+		}
 	}
 	switch {
 	case len(out) > 3:
 		return fmt.Sprintf("%s and %d more", strings.Join(out[:2], " "), len(out)-2)
 	case len(out) > 0:
 		return strings.Join(out, " ")
+	case t.Terminal():
+		return whyEnded(t)
 	case t.Exit != nil && t.Exit.Code != 0:
 		return fmt.Sprintf("exit %d", t.Exit.Code)
 	case t.State == "queued":
 		return Truncate(LocalTimes(t.Reason.Message), 60)
 	}
 	return ""
+}
+
+// whyEnded gives a task's exit code, and the reason unless the program simply exited. The code alone would mislead: a
+// program that is stopped at its time limit may exit with 143, or with 0.
+func whyEnded(t apitype.Task) string {
+	var parts []string
+	if t.Exit != nil && t.Exit.Code != 0 {
+		parts = append(parts, fmt.Sprintf("exit %d", t.Exit.Code))
+	}
+	if code := work.Code(t.Reason.Code); t.State != "succeeded" && code != work.ExitCode && t.Reason.Message != "" {
+		reason, _, _ := strings.Cut(t.Reason.Message, ";")
+		parts = append(parts, Truncate(LocalTimes(reason), 60))
+	}
+	return strings.Join(parts, ": ")
 }
 
 // sliceText writes a slice as GPU/profile@start.

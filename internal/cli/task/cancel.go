@@ -18,9 +18,13 @@ import (
 type cancellation struct {
 	wait, array bool
 
+	arrays    map[uint64]bool         // the arrays that are named by all of their indices
 	accepted  map[uint64]apitype.Task // the server's replies, by task or, with --array, by array
 	remaining int                     // the other unfinished tasks of the array whose first task was reported last
 }
+
+// takesArray reports whether id stands for its whole array.
+func (x *cancellation) takesArray(id uint64) bool { return x.array || x.arrays[id] }
 
 // cancelInOrder cancels several tasks so that none of them starts. If a call fails, finish repeats it and reports the
 // error.
@@ -28,7 +32,7 @@ func (x *cancellation) cancelInOrder(ctx context.Context, api *client.Client, id
 	named, whole := map[uint64]bool{}, map[uint64]bool{}
 	for i, id := range ids {
 		named[id] = true
-		if !x.array {
+		if !x.takesArray(id) {
 			continue
 		}
 		if t, err := api.Task(ctx, id); err == nil && t.Array != 0 {
@@ -52,7 +56,7 @@ func (x *cancellation) cancelInOrder(ctx context.Context, api *client.Client, id
 		if call.Array {
 			cancel, id = api.CancelArray, call.Task.Array
 		}
-		if t, err := cancel(ctx, id); err == nil && call.Array == x.array {
+		if t, err := cancel(ctx, id); err == nil && call.Array == x.takesArray(id) {
 			x.accepted[id] = t
 		}
 	}
@@ -61,7 +65,7 @@ func (x *cancellation) cancelInOrder(ctx context.Context, api *client.Client, id
 
 // finish cancels a task unless cancelInOrder has, and waits for it if that was asked for.
 func (x *cancellation) finish(ctx context.Context, api *client.Client, _ cmdenv.TaskRef, id uint64) (t apitype.Task, err error) {
-	if x.array {
+	if x.takesArray(id) {
 		return x.finishArray(ctx, api, id)
 	}
 	t, done := x.accepted[id]
@@ -102,9 +106,9 @@ func (x *cancellation) arrayHint() string {
 
 func (x *cancellation) describe(t apitype.Task) string {
 	switch {
-	case x.array && x.wait:
+	case x.takesArray(t.Array) && x.wait:
 		return fmt.Sprintf("array %d has ended", t.Array)
-	case x.array:
+	case x.takesArray(t.Array):
 		return fmt.Sprintf("array %d is being cancelled", t.Array)
 	case t.Terminal():
 		return fmt.Sprintf("task %d %s%s", t.ID, t.State, x.arrayHint())
@@ -112,31 +116,57 @@ func (x *cancellation) describe(t apitype.Task) string {
 	return fmt.Sprintf("task %d is being cancelled%s", t.ID, x.arrayHint())
 }
 
-// cancelSeveral calls cancelInOrder. It replaces names in args with IDs, since a cancelled task gives up its name.
-func (a *app) cancelSeveral(ctx context.Context, x *cancellation, args []string) error {
+// cancelSeveral calls cancelInOrder if args name several tasks. It returns args with IDs for names and indices, since a
+// cancelled task gives up its name.
+func (a *app) cancelSeveral(ctx context.Context, x *cancellation, args []string) (resolved []string, err error) {
 	refs, err := cmdenv.ParseRefs(args)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	api, err := a.Connect()
 	if err != nil {
-		return err
+		return nil, err
 	}
 	var ids []uint64
-	for i, r := range refs {
-		if id, err := r.Resolve(ctx, api); err == nil { // forEachTask reports the others.
-			ids, args[i] = append(ids, id), fmt.Sprint(id)
+	for i := range refs {
+		some, err := x.resolve(ctx, api, refs[i])
+		if err != nil { // forEachTask reports it.
+			resolved = append(resolved, args[i])
+		}
+		for _, id := range some {
+			ids, resolved = append(ids, id), append(resolved, fmt.Sprint(id))
 		}
 	}
-	return x.cancelInOrder(ctx, api, ids)
+	if len(resolved) == 1 {
+		return resolved, nil
+	}
+	return resolved, x.cancelInOrder(ctx, api, ids)
+}
+
+// resolve returns the IDs that r stands for, and notes if it is a whole array.
+func (x *cancellation) resolve(ctx context.Context, api *client.Client, r cmdenv.TaskRef) (ids []uint64, err error) {
+	refs, err := cmdenv.Expand(ctx, api, []cmdenv.TaskRef{r})
+	for _, r := range refs {
+		id, err := r.Resolve(ctx, api)
+		if err != nil {
+			return nil, err
+		}
+		if r.HasAllIndices() {
+			if t, err := api.Task(ctx, id); err == nil && t.Array != 0 {
+				id, x.arrays[t.Array] = t.Array, true
+			}
+		}
+		ids = append(ids, id)
+	}
+	return ids, err
 }
 
 func (a *app) cancelCmd() *cobra.Command {
 	var all bool
 	var tenant string
-	x := &cancellation{accepted: map[uint64]apitype.Task{}}
+	x := &cancellation{arrays: map[uint64]bool{}, accepted: map[uint64]apitype.Task{}}
 	c := &cobra.Command{Use: "cancel [TASK...]", Short: "Cancel tasks: SIGTERM, then SIGKILL after the grace period"}
-	c.Example = "  gpupool cancel 12 train\n  gpupool cancel --all"
+	c.Example = "  gpupool cancel 12 train\n  gpupool cancel '20[0-39]'\n  gpupool cancel --all"
 	c.Args = func(_ *cobra.Command, args []string) error {
 		if all == (len(args) > 0) { // Both were given, or neither.
 			return cmdenv.Usagef("expected tasks, or --all for all of yours")
@@ -147,8 +177,8 @@ func (a *app) cancelCmd() *cobra.Command {
 		if all {
 			args, err = a.unfinishedTasks(c.Context(), tenant)
 		}
-		if err == nil && len(args) > 1 {
-			err = a.cancelSeveral(c.Context(), x, args)
+		if err == nil && len(args) > 0 {
+			args, err = a.cancelSeveral(c.Context(), x, args)
 		}
 		if err != nil {
 			return err

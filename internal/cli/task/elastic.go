@@ -66,7 +66,7 @@ which requires --on-resize restart. The size is pinned until "gpupool task resiz
 		resize := func(ctx context.Context, api *client.Client, id uint64) (apitype.Task, error) {
 			return api.Resize(ctx, id, size)
 		}
-		return a.changeTasks(c, args[:1], resize, func(t apitype.Task) string {
+		return a.changeTasks(c, args[:1], resize, func(_ string, t apitype.Task) string {
 			if milli == 0 {
 				return fmt.Sprintf("task %d is sized automatically", t.ID)
 			}

@@ -24,7 +24,7 @@ func (a *app) eventsCmd() *cobra.Command {
 			if len(args) > 0 {
 				r, err := cmdenv.ParseRef(args[0])
 				if err == nil {
-					q.Task, err = r.Resolve(ctx, api)
+					q.Task, err = a.ResolveOne(ctx, api, r)
 				}
 				if err != nil {
 					return err

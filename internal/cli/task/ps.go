@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"time"
+	"unicode/utf8"
 
 	"github.com/spf13/cobra"
 
@@ -161,11 +162,7 @@ func WriteTable(env *cmdenv.Env, w io.Writer, tasks []apitype.Task, wide, all bo
 	tasks, sweeps := foldSweeps(env, tasks, wide)
 	tasks, isWorker := groupByRayCluster(tasks)
 	for _, t := range tasks {
-		name := displayName(t)
-		if isWorker[t.ID] {
-			name = "└ " + name
-		}
-		row := []string{sweeps.Ref(t), owner(t), name, t.Request, sweeps.State(t), format.Ago(t.Submitted), format.StartTime(t, now), sweeps.Placement(t)}
+		row := []string{sweeps.Ref(t), owner(t), "", t.Request, sweeps.State(t), format.Ago(t.Submitted), format.StartTime(t, now), sweeps.Placement(t)}
 		if terminal {
 			row = slices.Insert(row, runTimeColumn, timeLeft(t, now))
 		}
@@ -174,11 +171,49 @@ func WriteTable(env *cmdenv.Env, w io.Writer, tasks []apitype.Task, wide, all bo
 		}
 		if wide {
 			row = append(row, t.Pool, t.Priority, utilisationText(t.Usage, now), currentSize(t), t.Enforcement,
-				format.Truncate(strings.Join(t.Command, " "), 40), format.Reason(t.Reason), fmt.Sprint(t.ID))
+				format.Truncate(format.Command(t), 40), format.Reason(t.Reason), fmt.Sprint(t.ID))
 		}
 		rows = append(rows, row)
 	}
+	names := format.Names(tasks, nameWidth(env.TableWidth(), head, rows))
+	for i, t := range tasks {
+		if rows[i][nameColumn] = names[t.ID]; isWorker[t.ID] {
+			rows[i][nameColumn] = "└ " + names[t.ID]
+		}
+	}
+	shortenLastColumn(env.TableWidth(), head, rows)
 	format.Table(w, head, rows)
+}
+
+const (
+	nameColumn  = 2 // in the tables of ps and queue
+	leastName   = 24
+	leastReason = 34 // in the last column
+)
+
+// nameWidth gives names what the other columns leave of a terminal's width, which is 0 in a pipe. Names go before the
+// end of a long reason.
+func nameWidth(width int, head []string, rows [][]string) int {
+	spare := format.SpareWidth(width, head, rows) + max(lastColumnWidth(rows)-leastReason, 0)
+	return max(spare+len(head[nameColumn]), leastName)
+}
+
+func lastColumnWidth(rows [][]string) (widest int) {
+	for _, row := range rows {
+		widest = max(widest, utf8.RuneCountInString(row[len(row)-1]))
+	}
+	return widest
+}
+
+// shortenLastColumn cuts the cells of the last column, so that a table fits a terminal. A width of 0 is no limit.
+func shortenLastColumn(width int, head []string, rows [][]string) {
+	if width == 0 {
+		return
+	}
+	room := max(lastColumnWidth(rows)+format.SpareWidth(width, head, rows), leastReason)
+	for _, row := range rows {
+		row[len(row)-1] = format.Truncate(row[len(row)-1], room)
+	}
 }
 
 // foldSweeps folds each array into one row in a terminal. Pipes and wide tables list every task.
@@ -211,11 +246,6 @@ func owner(t apitype.Task) string {
 		return t.Tenant + " (" + t.User + ")"
 	}
 	return t.Tenant
-}
-
-// displayName falls back to the start of the command for a task without a name.
-func displayName(t apitype.Task) string {
-	return cmp.Or(t.Name, format.Truncate(strings.Join(t.Command, " "), 24))
 }
 
 func (a *app) logsCmd() *cobra.Command {

@@ -84,7 +84,13 @@ func (a *app) queueTable(w io.Writer, tasks []apitype.Task, wide bool) {
 		if !wide {
 			reason = format.Truncate(reason, 80)
 		}
-		rows = append(rows, []string{sweeps.Ref(t), owner(t), displayName(t), t.Pool, t.Priority, t.Request, position, format.Ago(t.Submitted), format.StartTime(t, time.Now()), reason})
+		rows = append(rows, []string{sweeps.Ref(t), owner(t), "", t.Pool, t.Priority, t.Request, position, format.Ago(t.Submitted), format.StartTime(t, time.Now()), reason})
 	}
-	format.Table(w, []string{"TASK", "TENANT", "NAME", "POOL", "PRIORITY", "REQUEST", "POSITION", "AGE", "START", "REASON"}, rows)
+	head := []string{"TASK", "TENANT", "NAME", "POOL", "PRIORITY", "REQUEST", "POSITION", "AGE", "START", "REASON"}
+	names := format.Names(tasks, nameWidth(a.TableWidth(), head, rows))
+	for i, t := range tasks {
+		rows[i][nameColumn] = names[t.ID]
+	}
+	shortenLastColumn(a.TableWidth(), head, rows)
+	format.Table(w, head, rows)
 }

@@ -58,7 +58,7 @@ func (s *specFlags) register(c *cobra.Command) {
 	f.StringVar(&s.spec.SignalTo, "signal", "", "which processes get SIGTERM: all, or leader for the first only (default: those that handle it, then the rest)")
 	f.StringVar(&s.spec.TTL, "ttl", "", "queue TTL: expire after waiting this long behind other tenants, such as 1h, or none")
 	f.StringVar(&s.spec.MaxRuntime, "max-runtime", "", "time limit, such as 4h or 1-12:00:00 (default: none)")
-	wrapTimeLimitFlag(c, "")
+	wrapTimeLimitFlag(c, false /* changes */)
 	f.IntVar(&s.spec.Retries, "retries", 0, "restart it up to this many times if it fails")
 	f.StringVar(&s.spec.Estimate, "estimate", "", "expected run time, such as 2h; helps it to be backfilled")
 	f.StringVar(&s.spec.Checkpoint, "checkpoint-every", "", "how often it checkpoints, such as 15m; used to choose preemption victims")
@@ -178,6 +178,9 @@ func (s *specFlags) resolveDependencies(ctx context.Context, api *client.Client,
 		to   *[]uint64
 	}{{s.after, &spec.After}, {s.afterAny, &spec.AfterAny}, {s.afterFailure, &spec.AfterFailure}, {s.afterEach, &spec.AfterEach}} {
 		refs, err := cmdenv.ParseRefs(x.from)
+		if err == nil {
+			refs, err = cmdenv.Expand(ctx, api, refs)
+		}
 		if err != nil {
 			return err
 		}

@@ -19,7 +19,6 @@ import (
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 	"github.com/gpupool/gpupool/internal/core/work"
-	"github.com/gpupool/gpupool/internal/lazyregexp"
 )
 
 // registerBatch adds the flags of run for unattended tasks.
@@ -125,39 +124,27 @@ func digestScript(path string) (sum string, isScript bool) {
 // timeLimitValue is the flag value of a time limit. It also accepts Slurm's formats.
 type timeLimitValue struct {
 	pflag.Value
-	none string // the value that means no limit
+	changes bool // it changes a limit: a leading + adds to it, and no limit must be spelled out
 }
 
-func wrapTimeLimitFlag(c *cobra.Command, none string) {
+func wrapTimeLimitFlag(c *cobra.Command, changes bool) {
 	f := c.Flags().Lookup("max-runtime")
-	f.Value = timeLimitValue{f.Value, none}
+	f.Value = timeLimitValue{f.Value, changes}
 }
-
-var (
-	slurmMinutes = lazyregexp.New(`^\d{1,9}$`)
-	slurmTime    = lazyregexp.New(`^(?:(\d{1,3})-)?(\d{1,4})(?::(\d\d))?(?::(\d\d))?$`) // [DAYS-]HOURS[:MINUTES[:SECONDS]]
-)
 
 // Set implements pflag.Value.
 func (v timeLimitValue) Set(text string) error {
-	if text == "" || cmdenv.IsUnlimited(text) {
-		return v.Value.Set(v.none)
-	}
-	if slurmMinutes().MatchString(text) {
-		text += "m"
-	} else if x := slurmTime().FindStringSubmatch(text); len(x) == 5 && (x[1] != "" || x[4] != "") {
-		// Rewrite 1-12:00:00 as 1d12h00m00s. Days (x[1]) or seconds (x[4]) must be present, because without them
-		// Slurm reads 12:30 as minutes and seconds.
-		text = ""
-		for i, unit := range []string{"d", "h", "m", "s"} {
-			if x[i+1] != "" {
-				text += x[i+1] + unit
-			}
+	d, err := work.ParseTimeLimit(text)
+	switch {
+	case text == "" || cmdenv.IsUnlimited(text):
+		if v.changes {
+			return v.Value.Set("none")
 		}
-	}
-	d, err := work.ParseDuration(text)
-	if err != nil || d <= 0 {
-		return errors.New("expected a duration such as 4h, 1h30m or 2d; Slurm's 90 (minutes), 4:00:00 or 1-12:00:00; or none")
+		return v.Value.Set("")
+	case err != nil || d == 0:
+		return errors.New("expected " + work.TimeLimitForms)
+	case v.changes && strings.HasPrefix(strings.TrimSpace(text), "+"):
+		return v.Value.Set("+" + work.FormatDuration(d))
 	}
 	return v.Value.Set(work.FormatDuration(d))
 }

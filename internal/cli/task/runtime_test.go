@@ -16,7 +16,7 @@ func TestRunTime(t *testing.T) {
 		var got string
 		c := &cobra.Command{}
 		c.Flags().StringVar(&got, "max-runtime", "", "")
-		wrapTimeLimitFlag(c, "none")
+		wrapTimeLimitFlag(c, true /* changes */)
 		if c.Flags().Set("max-runtime", text) != nil {
 			got = "?"
 		}

@@ -75,7 +75,7 @@ func writeTaskDetail(w io.Writer, x apitype.Explanation) {
 	if t.CPUs > 0 {
 		line("cpus", format.Count(t.CPUs))
 	}
-	line("command", strings.Join(t.Command, " "))
+	line("command", format.Command(t))
 	writeContainerFields(line, t)
 	writeSchedulingFields(line, t)
 	writeElasticFields(line, t)
@@ -100,7 +100,11 @@ func writeTaskDetail(w io.Writer, x apitype.Explanation) {
 		line("exit code", fmt.Sprint(t.Exit.Code))
 	}
 	for _, m := range t.Members {
-		line(fmt.Sprintf("member %d", m.Member), fmt.Sprintf("%s on %s", m.Phase, m.Host))
+		where := m.Phase + " on " + m.Host
+		if m.Host == "" {
+			where = "pending, without a node"
+		}
+		line(fmt.Sprintf("member %d", m.Member), where)
 		for _, s := range m.Slices {
 			line("", fmt.Sprintf("%s  %s%s", s.Text, s.Device, usageSuffix(s.Use)))
 		}

@@ -37,6 +37,9 @@ func forEachTask[T any](a *app, c *cobra.Command, args []string, do func(context
 		return err
 	}
 	api, err := a.Connect()
+	if err == nil {
+		refs, err = cmdenv.Expand(c.Context(), api, refs)
+	}
 	if err != nil {
 		return err
 	}
@@ -72,7 +75,8 @@ func forEachTask[T any](a *app, c *cobra.Command, args []string, do func(context
 
 // changeTasks applies a change to the tasks that each argument selects, and reports the first. Within an array, it skips
 // the tasks whose state does not allow the change, such as the running ones for a hold.
-func (a *app) changeTasks(c *cobra.Command, args []string, change func(context.Context, *client.Client, uint64) (apitype.Task, error), describe func(apitype.Task) string) error {
+func (a *app) changeTasks(c *cobra.Command, args []string, change func(context.Context, *client.Client, uint64) (apitype.Task, error), describe func(ref string, t apitype.Task) string) error {
+	var ref string // what was changed last, as a command would take it
 	return forEachTask(a, c, args, func(ctx context.Context, api *client.Client, r cmdenv.TaskRef, id uint64) (first apitype.Task, skipped error) {
 		ids, err := r.Select(ctx, api, id)
 		if err != nil {
@@ -89,16 +93,18 @@ func (a *app) changeTasks(c *cobra.Command, args []string, change func(context.C
 				first = t
 			}
 		}
+		ref = fmt.Sprint(first.ID)
 		switch {
 		case changed == 0:
 			return first, skipped
 		case len(ids) > 1:
+			ref = format.ArrayRef(first)
 			a.PrintErrf("array %d: applied to %d of its %d unfinished tasks\n", first.Array, changed, len(ids))
 		case first.Size > 1 && r.IsWholeArray(first) && c.Name() != "saved" && c.Name() != "finished":
 			a.PrintErrf("array %d: applied only to its first task; the array's name selects all unfinished tasks\n", first.Array)
 		}
 		return first, nil
-	}, describe)
+	}, func(t apitype.Task) string { return describe(ref, t) })
 }
 
 // actionCmd returns a command that applies the API action verb to each named task. ID and STATE in message are
@@ -107,8 +113,8 @@ func (a *app) actionCmd(name, verb, short, long, message string) *cobra.Command 
 	do := func(ctx context.Context, api *client.Client, id uint64) (apitype.Task, error) {
 		return api.Act(ctx, id, verb)
 	}
-	describe := func(t apitype.Task) string {
-		return strings.NewReplacer("ID", fmt.Sprint(t.ID), "STATE", t.State).Replace(message)
+	describe := func(ref string, t apitype.Task) string {
+		return strings.NewReplacer("ID", ref, "STATE", t.State).Replace(message)
 	}
 	return &cobra.Command{
 		Use:   name + " TASK...",
@@ -171,22 +177,24 @@ func (a *app) setTaskCmd() *cobra.Command {
 		return a.changeTasks(c, args, change, describeChange)
 	}
 	c.Long = "A running task's time limit can always be lowered, and raised unless its GPUs are reserved for that\ntime. " +
-		"Priority, TTL and start time can be changed while a task is queued."
-	c.Example = "  gpupool task set 12 --priority high\n  gpupool task set 12 13 --max-runtime 8h --ttl none"
+		"Priority, TTL and start time can be changed while a task is queued. High priority\n" +
+		"that an operator sets goes before fair share."
+	c.Example = "  gpupool task set 12 --priority high\n  gpupool task set 12 13 --max-runtime 8h --ttl none\n  gpupool task set 12 --max-runtime +2h"
 	c.Flags().StringVarP(&update.Priority, "priority", "p", "", "high, normal or low")
-	c.Flags().StringVar(&update.MaxRuntime, "max-runtime", "", "total time limit, such as 4h, or none")
-	wrapTimeLimitFlag(c, "none")
+	c.Flags().StringVar(&update.MaxRuntime, "max-runtime", "", "total time limit, such as 4h; +2h to add to it; or none")
+	wrapTimeLimitFlag(c, true /* changes */)
 	c.Flags().StringVar(&update.TTL, "ttl", "", "queue TTL, such as 2h, or none")
+	c.Flags().Lookup("ttl").Annotations = map[string][]string{cmdenv.RefusesPlus: {"true"}}
 	c.Flags().StringVar(&update.Begin, "begin", "", "earliest start, such as 22:00 or 2h from now, or now")
 	c.MarkFlagsOneRequired("priority", "max-runtime", "ttl", "begin")
 	return c
 }
 
-func describeChange(t apitype.Task) string {
-	text := fmt.Sprintf("task %d has %s priority and ", t.ID, t.Priority)
+func describeChange(ref string, t apitype.Task) string {
+	text := fmt.Sprintf("task %s has %s priority and ", ref, t.Priority)
 	if t.Reason.Code == string(work.WaitBegin) {
-		text = fmt.Sprintf("task %d starts no earlier than %s, and has %s priority and ",
-			t.ID, format.Clock(*t.Begin, time.Now()), t.Priority)
+		text = fmt.Sprintf("task %s starts no earlier than %s, and has %s priority and ",
+			ref, format.Clock(*t.Begin, time.Now()), t.Priority)
 	}
 	if t.MaxRuntime == "" {
 		return text + "no time limit"

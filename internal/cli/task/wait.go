@@ -64,6 +64,10 @@ exit code, 130 if it was cancelled, or 1 if it has none. After --timeout it is 1
 
 // waitFor returns the tasks that refs name, in that order, once all have ended.
 func (a *app) waitFor(ctx context.Context, api *client.Client, refs []cmdenv.TaskRef, timeout time.Duration) ([]apitype.Task, error) {
+	refs, err := cmdenv.Expand(ctx, api, refs)
+	if err != nil {
+		return nil, err
+	}
 	named := make([]apitype.Task, len(refs))
 	for i, r := range refs { // resolve all references first, so that a typo is reported at once
 		id, err := r.Resolve(ctx, api)

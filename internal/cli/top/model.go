@@ -114,6 +114,9 @@ type model struct {
 
 func newModel(ctx context.Context, o Options) *model {
 	m := &model{ctx: ctx, opts: o, styles: stylesFor(o), width: 80, height: 24, input: textinput.New(), tab: tasksTab}
+	if o.Self.Tenant != "" { // A member sees only their own tasks, but all GPUs.
+		m.tab = gpusTab
+	}
 	m.input.Prompt = "/"
 	m.input.CharLimit = 128
 	m.input.SetStyles(textinput.Styles{}) // no blinking and no colours

@@ -27,7 +27,7 @@ func poolTable(pools []apitype.Pool, s styles) table {
 			{title: "USE"},
 			{title: "HELD", alignRight: true},
 			{title: "FREE", alignRight: true},
-			{title: "BROKEN", alignRight: true, optional: true},
+			{title: "UNUSABLE", alignRight: true, optional: true},
 			{title: "RUNNING", alignRight: true},
 			{title: "IDLE", alignRight: true, optional: true},
 			{title: "PARKED", alignRight: true, optional: true},
@@ -114,6 +114,7 @@ func gpuUtilization(g apitype.GPU) string {
 }
 
 func taskTable(tasks []apitype.Task, sweeps format.Sweeps, o Options, s styles) table {
+	names := format.Names(tasks, 32)
 	byState := func(i int, cell string) string { return s.state(tasks[i].State, cell) }
 	return table{
 		columns: []column{
@@ -137,7 +138,7 @@ func taskTable(tasks []apitype.Task, sweeps format.Sweeps, o Options, s styles) 
 			return []string{
 				sweeps.Ref(t),
 				t.Tenant,
-				t.Name,
+				names[t.ID],
 				t.Request,
 				state,
 				format.Duration(o.Now().Sub(t.Submitted)),

@@ -246,7 +246,16 @@ func (en *env) parkable(t *Task) bool {
 	}
 	h := en.hostAt(p.Host)
 	// Parking copies the task's GPU memory to the host, so it must fit there, unless the host's memory size is unknown.
-	return h.Up && en.whyNoCheckpoint(t) == "" && (h.Info.MemMiB == 0 || h.FreeMemMiB >= en.gpuMemory(t))
+	return h.Up && en.whyNoCheckpoint(t) == "" && (h.Info.MemMiB == 0 || h.FreeMemMiB >= en.memoryToPark(t))
+}
+
+// memoryToPark is the host memory that parking a task takes, in MiB. Utilisation does not tell a task that was measured to
+// have no GPU memory, such as a notebook that has not used CUDA yet, from one that was not measured.
+func (en *env) memoryToPark(t *Task) int64 {
+	if w := t.window; w != nil && w.LastSampleAt() != 0 && w.MemMiB() == 0 && t.Utilisation.MemMiB == 0 {
+		return 0
+	}
+	return en.gpuMemory(t)
 }
 
 // whyNoCheckpoint is why the driver cannot checkpoint one of a task's GPUs, or "" if it can.

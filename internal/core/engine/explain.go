@@ -92,6 +92,7 @@ func (ex *explainer) explain(id work.TaskID) (Explanation, error) {
 		x.Reason.Msg += "; its processes are being stopped, then it is " + string(t.lease.NextState)
 	}
 
+	x.Reason.Msg += ex.whyNotParked(t)
 	if at := t.idleDeadline(); at > 0 {
 		x.Reason.Msg += "; its GPUs are idle, and the pool's idle limit reclaims them at " + truncateToMinute(at).Text() + " if they stay idle"
 	}
@@ -250,6 +251,20 @@ func (ex *explainer) whyParked(t *Task) work.Reason {
 		reason.Msg = "it is parked on " + host + ": " + reason.Msg
 	}
 	return reason
+}
+
+// whyNotParked notes that an idle task cannot be parked for lack of host memory, or returns "".
+func (ex *explainer) whyNotParked(t *Task) string {
+	wouldPark := t.IsRunning() && t.IsIdle() && t.pool.CanPark() && t.ParkableIfDynamic()
+	if !wouldPark || !t.hasOpenLease() {
+		return ""
+	}
+	h, needed := ex.hostAt(t.lease.Parts[0].Host), ex.memoryToPark(t)
+	if h.Info.MemMiB == 0 || h.FreeMemMiB >= needed {
+		return ""
+	}
+	return fmt.Sprintf("; it is idle, but cannot be parked: that takes %s of host memory, and %s has %s free",
+		work.FormatMiB(needed), h.Info.Name, work.FormatMiB(h.FreeMemMiB))
 }
 
 // wakeObstacle says what keeps a woken task off its own GPUs.

@@ -316,7 +316,7 @@ func (lc *lifecycle) resumeInPlace(l *Lease) {
 func (lc *lifecycle) vacate(l *Lease, f Suspended) {
 	t := l.task
 	f.Owner = l.owner(0)
-	f.MemMiB = lc.gpuMemory(t)
+	f.MemMiB = lc.memoryToPark(t)
 	lc.emit(f)
 	if !t.IsParked() {
 		lc.emit(StateChanged{t.ID, work.Parked, t.Reason})

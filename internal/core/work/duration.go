@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"math"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -12,7 +13,9 @@ import (
 // Patterns of a duration in lower case.
 var (
 	clockDuration = regexp.MustCompile(`^(?:(\d+)-)?(\d+):([0-5]\d):([0-5]\d)$`) // [DAYS-]HOURS:MM:SS
-	durationTerm  = regexp.MustCompile(`^(\d+(?:[.,]\d+)?|\.\d+) *([a-zµ]+) *`)  // a number and its unit
+	slurmMinutes  = regexp.MustCompile(`^\d{1,9}$`)
+	slurmDays     = regexp.MustCompile(`^(\d{1,3})-(\d{1,4})(?::(\d\d))?$`)     // DAYS-HOURS[:MM]
+	durationTerm  = regexp.MustCompile(`^(\d+(?:[.,]\d+)?|\.\d+) *([a-zµ]+) *`) // a number and its unit
 )
 
 // ParseDuration reads a duration: 30s, 1h30m, 2d, 90min, "1.5 hours", or Slurm's 4:00:00 and
@@ -46,6 +49,28 @@ func ParseDuration(s string) (time.Duration, error) {
 		}
 	}
 }
+
+// ParseTimeLimit is like ParseDuration, but also reads Slurm's 90 (minutes), 1-12 and 1-12:30. It refuses 12:30, which
+// Slurm reads as minutes and seconds. The result is 0 for no limit. A leading + is left to the caller to interpret.
+func ParseTimeLimit(text string) (time.Duration, error) {
+	s, adds := strings.CutPrefix(strings.ToLower(strings.TrimSpace(text)), "+")
+	if !adds && slices.Contains([]string{"", "0", "none", "unlimited", "infinite", "never"}, s) {
+		return 0, nil
+	}
+	if slurmMinutes.MatchString(s) {
+		s += "m"
+	} else if m := slurmDays.FindStringSubmatch(s); m != nil {
+		s = fmt.Sprintf("%sd%sh0%sm", m[1], m[2], m[3])
+	}
+	d, err := ParseDuration(s)
+	if err != nil || d < 0 {
+		return 0, Invalidf("invalid time limit %q: expected %s", text, TimeLimitForms)
+	}
+	return d, nil
+}
+
+// TimeLimitForms describes what ParseTimeLimit reads.
+const TimeLimitForms = "a duration such as 4h, 1h30m or 2d; Slurm's 90 (minutes), 4:00:00 or 1-12:00:00; or none"
 
 // durationUnit returns the nanoseconds in a unit, or 0 if the unit is unknown.
 func durationUnit(name string) int64 {

@@ -6,6 +6,7 @@ import (
 	"math"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/google/go-cmp/cmp"
 	"pgregory.net/rapid"
@@ -169,4 +170,20 @@ func FuzzParseMiB(f *testing.F) {
 			t.Errorf("%q gives %d MiB", s, m)
 		}
 	})
+}
+
+func TestParseTimeLimit(t *testing.T) {
+	for text, want := range map[string]time.Duration{
+		"90": 90 * time.Minute, "+90": 90 * time.Minute, "1-00:00:00": 24 * time.Hour, "1-12": 36 * time.Hour,
+		"0-1:30": 90 * time.Minute, "+2h": 2 * time.Hour, "UNLIMITED": 0, "1.5 hours": 90 * time.Minute,
+	} {
+		if got, err := ParseTimeLimit(text); got != want || err != nil {
+			t.Errorf("%s: got %s, %v", text, got, err)
+		}
+	}
+	for _, text := range []string{"12:30", "-1h", "+", "+none", "soon"} {
+		if _, err := ParseTimeLimit(text); err == nil {
+			t.Errorf("%s is accepted", text)
+		}
+	}
 }

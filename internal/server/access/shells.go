@@ -14,12 +14,13 @@ import (
 	"github.com/gpupool/gpupool/internal/server/loop"
 )
 
-// rerunRetention is how long the environment of a failed or expired task is kept for `gpupool task rerun`.
+// rerunRetention is how long the environment of an ended task is kept for `gpupool task rerun`.
 const rerunRetention = 7 * 24 * time.Hour
 
 // SubmitEnvs garbage-collects stored submission environments: the working directory and variables that a task was
 // submitted with. Package secrets calls one a shell, and Spec.ShellEnvName refers to it. It may contain credentials, so
-// it is deleted once the task has ended and cannot be rerun. SubmitEnvs is a loop.Watcher.
+// it is deleted once the task has been rerun, or rerunRetention after its end.
+// SubmitEnvs is a loop.Watcher.
 type SubmitEnvs struct {
 	store secrets.Store
 	log   *slog.Logger
@@ -52,7 +53,7 @@ func (s *SubmitEnvs) Seed(e *engine.Engine) {
 		switch {
 		case !t.HasEnded() || t.OnEndPending(): // The task or its on-end command still needs the shell.
 			s.add(t.ID, t.Spec)
-		case t.Spec.ShellEnvName != "" && t.RerunTask == 0 && t.State.Rerunnable(t.Reason.Code) && e.Now() < t.Ended.Add(rerunRetention):
+		case t.Spec.ShellEnvName != "" && t.RerunTask == 0 && e.Now() < t.Ended.Add(rerunRetention):
 			// The task has not been rerun, and still can be.
 			s.add(t.ID, t.Spec)
 			s.ended = append(s.ended, endedTask{t.ID, t.Ended})
@@ -83,10 +84,8 @@ func (s *SubmitEnvs) Commit(c loop.Commit) {
 		case engine.Submitted:
 			s.release(f.RerunOf) // If this is a rerun, the task that it replaces needs no shell any more.
 		case engine.StateChanged:
-			if _, has := s.byTask[f.Task]; has && f.State.Rerunnable(f.Reason.Code) {
+			if _, has := s.byTask[f.Task]; has && f.State.Terminal() {
 				s.ended = append(s.ended, endedTask{f.Task, ev.At})
-			} else if f.State.Terminal() {
-				s.release(f.Task)
 			}
 		case engine.TasksPurged:
 			for _, id := range f.Tasks {

@@ -19,8 +19,8 @@ func TestShellKeptForRerun(t *testing.T) {
 		later time.Duration
 		kept  bool
 	}{
-		"succeeded":            {facts: []engine.Fact{engine.StateChanged{Task: 1, State: work.Succeeded}}},
-		"cancelled":            {facts: []engine.Fact{engine.StateChanged{Task: 1, State: work.StateCancelled}}},
+		"succeeded":            {facts: []engine.Fact{engine.StateChanged{Task: 1, State: work.Succeeded}}, kept: true},
+		"cancelled":            {facts: []engine.Fact{engine.StateChanged{Task: 1, State: work.StateCancelled}}, kept: true},
 		"expired":              {facts: []engine.Fact{engine.StateChanged{Task: 1, State: work.Expired}}, kept: true},
 		"failed yesterday":     {facts: []engine.Fact{failed}, later: 24 * time.Hour, kept: true},
 		"failed a week ago":    {facts: []engine.Fact{failed}, later: rerunRetention},

@@ -66,7 +66,7 @@ func (s *taskAPI) changeTask(ctx context.Context, in *struct {
 		begin = new(work.TimeOf(at))
 	}
 	id, by := in.ID, callerFrom(ctx)
-	return s.applyToTask(ctx, id, engine.ChangeSpec{
+	change := engine.ChangeSpec{
 		Task:       id,
 		By:         by.String(),
 		Priority:   priority,
@@ -74,7 +74,11 @@ func (s *taskAPI) changeTask(ctx context.Context, in *struct {
 		TTL:        ttl,
 		Begin:      begin,
 		Operator:   by.seesAllTenants(),
-	})
+	}
+	if in.Body.Extends() {
+		return s.applyToTask(ctx, id, engine.ExtendLimit{ChangeSpec: change})
+	}
+	return s.applyToTask(ctx, id, change)
 }
 
 // applyToTask applies an event to a task that the caller may see, and shows the result.

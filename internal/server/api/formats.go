@@ -12,6 +12,7 @@ import (
 	"strings"
 
 	"github.com/danielgtaylor/huma/v2"
+	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/engine"
 )
 
@@ -25,7 +26,12 @@ func stringFormats() map[string]stringFormat {
 		states     = `active|queued|starting|running|yielding|parked|succeeded|failed|cancelled|expired`
 		goDuration = `([0-9]{1,5}(\.[0-9]{1,3})?(ms|s|m|h)){1,4}`
 		duration   = `([0-9]{1,3}d(` + goDuration + `)?|` + goDuration + `)`
-		size       = `[0-9]{1,6}(\.[0-9]{1,3})? ?([KMGT]i?B?|B)`
+		// People also write "1.5 hours" and Slurm's 4:00:00. A time limit may be Slurm's 90 or 1-12 too.
+		unitName = `([smhdw]|secs?|seconds?|mins?|minutes?|hrs?|hours?|days?|weeks?)`
+		written  = `(` + duration + `|([0-9]{1,3}(\.[0-9]{1,3})? ?` + unitName + ` ?){1,2}|([0-9]{1,3}-)?[0-9]{1,4}:[0-5][0-9]:[0-5][0-9])`
+		limit    = `(` + written + `|[0-9]{1,6}|[0-9]{1,3}-[0-9]{1,2}(:[0-5][0-9])?)`
+		noLimit  = `none|never|unlimited|UNLIMITED|infinite|INFINITE`
+		size     = `[0-9]{1,6}(\.[0-9]{1,3})? ?([KMGT]i?B?|B)`
 		// A fraction is below 1: a decimal such as 0.25, or N/D. A pattern cannot compare numbers, so it lists ranges
 		// in which N < D.
 		fraction   = `0?\.[0-9]{0,5}[1-9]0{0,3}|1/[2-9]|2/[3-9]|3/[4-9]|4/[5-9]|5/[6-9]|6/[7-9]|7/[89]|8/9|[1-9]/[1-9][0-9]{1,2}|1[0-5]/1[6-9]|1[0-9]/[2-9][0-9]|[1-9][0-9]/[1-9][0-9]{2}`
@@ -39,11 +45,14 @@ func stringFormats() map[string]stringFormat {
 		timestamp = `(` + day + `|` + leapDay + `)T` + clock + `:[0-5][0-9](\.[0-9]{1,9})?(Z|[+-]` + clock + `)`
 	)
 	return map[string]stringFormat{
-		"span":          {`^(0|` + duration + `)?$`, "a duration such as 30s, 1h30m or 2d"},
-		"span-or-none":  {`^(0|` + duration + `|none)?$`, "a duration such as 30s, 1h30m or 2d, or none"},
-		"span-or-never": {`^(([1-9][0-9]{0,4}|[0-9]{1,5}\.[0-9]{1,3})(s|m|h)([0-9]{1,2}m)?([0-9]{1,2}s)?|never)?$`, "a duration such as 12h or 2160h, or never"},
-		"lease-span":    {`^([1-9][0-9]{0,4}(s|m|h))?$`, "a duration of 1s or more, such as 30s, 10m or 1h"},
-		"size":          {`^(0|` + size + `)?$`, "a number and a unit, such as 512MiB, 20GiB or 80GB"},
+		"span":              {`^(0|` + duration + `)?$`, "a duration such as 30s, 1h30m or 2d"},
+		"span-or-none":      {`^(0|` + duration + `|none)?$`, "a duration such as 30s, 1h30m or 2d, or none"},
+		"written-span":      {`^(0|` + written + `)?$`, "a duration such as 30s, 1h30m or 2d"},
+		"time-limit":        {`^(` + limit + `|` + noLimit + `)?$`, work.TimeLimitForms},
+		"time-limit-change": {`^(\+?` + limit + `|` + noLimit + `)?$`, "+2h to add time; " + work.TimeLimitForms},
+		"span-or-never":     {`^(([1-9][0-9]{0,4}|[0-9]{1,5}\.[0-9]{1,3})(s|m|h)([0-9]{1,2}m)?([0-9]{1,2}s)?|never)?$`, "a duration such as 12h or 2160h, or never"},
+		"lease-span":        {`^([1-9][0-9]{0,4}(s|m|h))?$`, "a duration of 1s or more, such as 30s, 10m or 1h"},
+		"size":              {`^(0|` + size + `)?$`, "a number and a unit, such as 512MiB, 20GiB or 80GB"},
 		// The alternatives are 0, a count (2 or 2x), a range (2..4), a fraction, a MIG profile and a memory size. GPU
 		// models may follow a colon, separated by "|".
 		"gpus":          {`^((0|((` + gpuCount + `)(x|\.\.(` + gpuCount + `))?|` + fraction + `|[1-7]g\.[0-9]{1,3}gb([+-][a-z0-9.+-]+)?|([1-9][0-9]{0,5}(\.[0-9]{1,3})?|0\.[0-9]{0,2}[1-9]) ?[KMGT]i?B?))(:` + gpuModel + `(\|` + gpuModel + `)*)?)?$`, "a count (2), a fraction (0.3, 1/7), a profile (3g.40gb) or a memory size (20GiB), optionally with a model (2:H100-80GB)"},

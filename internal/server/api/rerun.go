@@ -8,6 +8,18 @@ import (
 	"github.com/gpupool/gpupool/internal/server/loop/query"
 )
 
+// mayRerun reports whether the caller could rerun a task without supplying a directory and an environment.
+func (s *taskAPI) mayRerun(ctx context.Context, id work.TaskID) bool {
+	if _, err := s.accessibleTask(ctx, id); err != nil {
+		return false
+	}
+	ev, err := s.Loop.PlanRerun(id, false /* wholeArray */)
+	if err == nil {
+		_, err = s.Secrets.Shell(ev.Spec.Tenant, ev.Spec.ShellEnvName)
+	}
+	return err == nil
+}
+
 // rerunTask submits an ended task again. The new task runs as the same OS user as the old one, so the caller needs the
 // same access as for exec.
 func (s *taskAPI) rerunTask(ctx context.Context, in *struct {

@@ -2,6 +2,7 @@ package api
 
 import (
 	"context"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -105,6 +106,7 @@ func (s *taskAPI) getTask(ctx context.Context, in *struct {
 func (s *taskAPI) explainTask(ctx context.Context, in *IDPath) (*response[apitype.Explanation], error) {
 	out, err := s.Loop.Explain(s.queueScope(ctx), in.ID)
 	s.workerNamer()(&out.Task)
+	out.Actions = slices.DeleteFunc(out.Actions, func(name string) bool { return name == "rerun" && !s.mayRerun(ctx, in.ID) })
 	return respond(out, err)
 }
 

@@ -69,6 +69,9 @@ func (st *State) membersToAPI(l *engine.Lease) []apitype.Member {
 			Slices:      []apitype.Slice{},
 			Enforcement: string(p.Enforcement()),
 		}
+		if p.QuotaOnlyMilli > 0 && !p.Bound {
+			m.Host = "" // Its pod has no node yet.
+		}
 		for k, x := range p.Slices {
 			m.Slices = append(m.Slices, st.sliceToAPI(owner, x, deviceName(p, k)))
 		}

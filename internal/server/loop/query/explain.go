@@ -33,6 +33,7 @@ func (r Reader) Explain(scope Scope, id work.TaskID) (out apitype.Explanation, e
 		Behind:  describeBehind(scope, explained),
 	}
 	out.Task.Reason = reasonToAPI(explained.Reason)
+	out.Actions = actionNames(st.Allowed(t))
 	out.Task.Borrowed = st.DescribeBorrowing(t)
 	detail := func(format string, args ...any) { out.Detail = append(out.Detail, fmt.Sprintf(format, args...)) }
 	if l := t.Lease(); l != nil {
@@ -74,6 +75,22 @@ func (r Reader) Explain(scope Scope, id work.TaskID) (out apitype.Explanation, e
 		detail("allocation or start failed %d time(s) so far", t.AllocFailures)
 	}
 	return out, nil
+}
+
+func actionNames(allowed engine.Allowed) (names []string) {
+	if allowed.Park {
+		names = append(names, "park")
+	}
+	if allowed.Resize {
+		names = append(names, "resize")
+	}
+	if allowed.Requeue {
+		names = append(names, "preempt")
+	}
+	if allowed.Rerun {
+		names = append(names, "rerun")
+	}
+	return names
 }
 
 // describeBehind says whose tasks a queued task waits behind, and why. It names only a tenant whose tasks the caller sees.
