@@ -49,11 +49,7 @@ func TestActions(t *testing.T) {
 		b.click("[data-do=wake]")
 		p.reach(id, "running")
 		b.sees("woken by an admin")
-		b.click("[data-do=resize]")
-		b.do(chromedp.SendKeys(chromedp.CSS("dialog input"), "2"))
-		b.click("dialog button[value=yes]")
-		b.until("document.querySelector('.says').innerText.length > 20") // The task does not allow resizing.
-		b.ignoreErrors("/resize")
+		b.until("!document.querySelector('[data-do=resize]')") // The task does not allow resizing.
 		b.click("[data-do=preempt]")
 		b.click("dialog button[value=no]") // Decline the confirmation.
 		b.until("!document.querySelector('dialog')")

@@ -1,5 +1,6 @@
 // The GPUs of a small pool, with a row for each holder.
 import { el, link } from './dom.js';
+import { cordonButton, uncordonButton } from './gpuactions.js';
 import { keptText } from './kept.js';
 import { runsOn } from './modelmemory.js';
 import { meanUse, taskName, timeSince, timeUntil } from './taskwords.js';
@@ -9,7 +10,7 @@ import { num, percent } from './words.js';
 const maxSliceRows = 2; // More are folded, so that eight GPUs fit on a laptop's screen.
 const headings = ['GPU', 'Held by', 'Utilisation', 'Memory', 'Running', 'Time left'];
 
-// gpuList takes the answers that gpus.js loads, with the store, the expanded GPUs and a function that draws again.
+// gpuList takes the answers that gpus.js loads, with the store, the expanded GPUs and functions that draw and load again.
 export function gpuList(page) {
   const hosts = [...new Set(page.gpus.map((gpu) => gpu.host))];
   return el('div', { class: 'column' }, hosts.map((host, i) => {
@@ -18,7 +19,7 @@ export function gpuList(page) {
     const hardware = models.map((model) => `${gpus.filter((gpu) => gpu.model === model).length} × ${model}`).join(', ');
     return el('section', { class: 'card flush' },
       el('div', { class: 'row cardhead' }, el('h2', null, host, ' ', el('small', null, hardware, page.store.pools.length > 1 && ` in pool ${gpus[0].pool}`)),
-        i === 0 && link('/?as=map', { 'data-key': 'asmap' }, 'Map')),
+        cordonButton(gpus, page.store.self, page.reload), i === 0 && link('/?as=map', { 'data-key': 'asmap' }, 'Map')),
       el('table', { class: 'gpulist', 'aria-label': `GPUs of ${host}` },
         el('thead', null, el('tr', null, headings.map((name) => el('th', { scope: 'col' }, name)))),
         gpus.map((gpu) => gpuRows(gpu, page, models.length > 1))));
@@ -32,7 +33,7 @@ function gpuRows(gpu, page, withModel) {
   const rows = [
     many && foldedCells(gpu, page),
     ...listed.map((holder) => holderCells(holder, gpu, page)),
-    state && el('td', { colspan: headings.length - 1, class: 'holder' }, state),
+    state && el('td', { colspan: headings.length - 1, class: 'holder' }, state, ' ', uncordonButton(gpu, page.store.self, page.reload)),
   ].filter(Boolean);
   const spare = gpu.holders.length > 0 && gpu.milli < 990 && (gpu.mode === 'shared' || gpu.taken.length < gpu.units)
     && `${percent(1 - gpu.milli / 1000)} free`;

@@ -1,6 +1,7 @@
 // What there is to say of one GPU, beside the map or below it.
 import { keptText } from './kept.js';
 import { el, fill, link } from './dom.js';
+import { cordonButton, uncordonButton } from './gpuactions.js';
 import { call } from './net.js';
 import { timeSince, timeUntil } from './taskwords.js';
 import { clock, mib, percent } from './words.js';
@@ -20,7 +21,7 @@ export function gpuPanel(store, onClose) {
     try {
       const page = await call(`/v1/gpus?limit=1000&host=${encodeURIComponent(store.fleet.hosts[gpu.host].name)}`);
       const g = page.items.find((x) => x.gpu === n);
-      if (g && shown === n) render(element, g, onClose);
+      if (g && shown === n) render(element, g, onClose, [cordonButton([g], store.self, load), uncordonButton(g, store.self, load)]);
     } catch (e) {
       if (shown === n) fill(element, el('p', { role: 'alert' }, e.message));
     }
@@ -41,7 +42,7 @@ export function gpuPanel(store, onClose) {
   };
 }
 
-function render(box, g, onClose) {
+function render(box, g, onClose, actions) {
   const facts = [['Model', g.model], ['Host', g.host], ['Pool', link('/?pool=' + encodeURIComponent(g.pool), null, g.pool)], ['Memory', mib(g.memory_mib)],
     ['Health', g.why ? `${g.health}: ${g.why}` : g.health], ['Mode', g.mode], ['Allocated', percent(g.milli / 1000)], ['UUID', el('code', null, g.id)]];
   if (g.kept) facts.push(['State', keptText(g)]);
@@ -51,6 +52,7 @@ function render(box, g, onClose) {
   fill(box,
     el('div', { class: 'row' }, el('h2', null, 'GPU ' + g.gpu), el('button', { class: 'quiet', onclick: onClose, 'aria-label': 'Close', 'data-key': 'closepanel' }, '✕')),
     el('dl', { class: 'facts' }, facts.map(([k, v]) => [el('dt', null, k), el('dd', null, v)])),
+    el('div', { class: 'row' }, actions),
     el('h3', null, 'Allocations'),
     g.holders.length === 0 ? el('p', { class: 'dim' }, `None: the GPU is ${g.state}.`) : el('ul', { class: 'holders' }, g.holders.map(holder)));
 }

@@ -41,7 +41,7 @@ export function gpus(root, store, at) {
     redraw(at.tools, mapView && store.fleet.gpus.length <= maxListed && link('/', { class: 'button' }, 'Show as list'));
     if (!latest) return;
     const hasGPUs = store.fleet.gpus.length > 0;
-    redraw(list, !mapView && latest.gpus && (hasGPUs ? gpuList({ ...latest, store, expanded, draw }) : noGPUs()));
+    redraw(list, !mapView && latest.gpus && (hasGPUs ? gpuList({ ...latest, store, expanded, draw, reload: poller.now }) : noGPUs()));
     redraw(outlook, hasGPUs && maySubmit(store.self) && nextGPUCard(latest.next, store),
       queueCard(latest.overview.queued, store, filters.pool), ownTasksCard(latest.own));
   }

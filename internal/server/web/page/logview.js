@@ -1,4 +1,5 @@
 // The end of a log. It is polled, because a stream would take one of the six connections that a browser has for a server.
+import { saveFile } from './csv.js';
 import { el } from './dom.js';
 import { matcher } from './filters.js';
 import { open, text } from './net.js';
@@ -73,8 +74,4 @@ function lineElement(runs) {
   return el('div', null, runs.length > maxRuns ? plainLine(runs) : runs.map((run) => (run.style ? el('span', { class: run.style }, run.text) : run.text)));
 }
 
-async function download(path, fileName) {
-  const href = URL.createObjectURL(await (await open(path)).blob());
-  el('a', { href, download: fileName }).click();
-  setTimeout(() => URL.revokeObjectURL(href), 60000);
-}
+async function download(path, fileName) { saveFile(await (await open(path)).blob(), fileName); }

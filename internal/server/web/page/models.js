@@ -2,6 +2,7 @@
 import { el, fill, link, table } from './dom.js';
 import { matcher } from './filters.js';
 import { modelButtons, modelState } from './modelactions.js';
+import { addModelButton, reasonOrProgress } from './modeladd.js';
 import { modelMemory } from './modelmemory.js';
 import { goodShare, requestTable, ttft } from './modelrequests.js';
 import { modelTimeline } from './modeltimeline.js';
@@ -19,7 +20,7 @@ const sum = (items, key) => items.reduce((n, item) => n + (item[key] ?? 0), 0);
 
 export function models(root, store, at) {
   const page = { store, filters: at.filters, gpus: new Map(), expanded: false, onlyBad: false, draw };
-  const [above, needs, below] = ['column', 'needs', 'column'].map((name) => el('div', { class: name }));
+  const [above, catalogue, needs, below] = ['column', 'column', 'needs', 'column'].map((name) => el('div', { class: name }));
   const timeline = modelTimeline(changePeriod, (name) => name && go(modelAddress(name)));
   const charts = el('div', { class: 'column', hidden: true }, timeline.element, needs);
   const poller = poll(2000, () => load(timeline.minutes(), page.gpus), (answer) => {
@@ -28,8 +29,8 @@ export function models(root, store, at) {
   });
   page.refusal = el('p', { role: 'alert', class: 'fault banner' });
   page.reload = poller.now;
-  fill(at.tools, link('/keys', { class: 'button' }, 'API keys and URL'));
-  fill(root, poller.fault, el('div', { class: 'models column' }, above, charts, page.refusal, below));
+  fill(at.tools, link('/keys', { class: 'button' }, 'API keys and URL'), mayRun(store.self) && addModelButton(poller.now));
+  fill(root, poller.fault, el('div', { class: 'models column' }, above, page.refusal, catalogue, charts, below));
 
   function changePeriod() {
     poller.setInterval(2000 * Math.ceil(timeline.minutes() / 10)); // An hour has thousands of bars, which barely move.
@@ -39,13 +40,14 @@ export function models(root, store, at) {
   function draw() {
     const { list, activity } = page;
     if (!list) return;
-    charts.hidden = below.hidden = list.data.length === 0;
+    catalogue.hidden = charts.hidden = below.hidden = list.data.length === 0;
     if (charts.hidden) return redraw(above, noModels(store.self));
     const match = matcher(page.filters.q);
     redraw(above, summary(page, timeline.minutes()), list.warnings?.map((warning) => el('p', { class: 'note' }, warning)));
     timeline.show(activity, page.gpus, match);
     redraw(needs, needsCard(activity));
-    redraw(below, modelsCard(page, match), requestsCard(page, match), modelMemory(list.gpus ?? [], page.gpus, match, !store.self.tenant));
+    redraw(catalogue, modelsCard(page, match));
+    redraw(below, requestsCard(page, match), modelMemory(list.gpus ?? [], page.gpus, match, !store.self.tenant));
   }
 
   return {
@@ -108,7 +110,7 @@ function modelsCard(page, match) {
   const used = (m, key) => sum(m.usage ?? [], key);
   const columns = [
     { name: 'Model', cell: (m) => link(modelAddress(m.id), { 'data-key': `model-${m.id}` }, m.id) },
-    { name: 'State', class: 'state', cell: (m) => [modelState(m), m.reason && el('small', { class: 'twolines', title: m.reason }, m.reason)] },
+    { name: 'State', class: 'state', cell: (m) => [modelState(m), reasonOrProgress(m)] },
     { name: 'TTFT p50 / p95', class: 'n', cell: (m) => ttft(page.requests.filter((r) => r.model === m.id)) },
     { name: 'Good, in all', class: 'n', cell: (m) => goodShare(used(m, 'good'), used(m, 'judged')) },
     { name: 'KV use', class: 'n', cell: (m) => percent(m.cache?.kv_use) },

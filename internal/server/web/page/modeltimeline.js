@@ -1,10 +1,12 @@
 // Which model was awake on each GPU, from GET /v1/model-activity.
 import { el, fill } from './dom.js';
-import { colourOf } from './widgets.js';
+import { palette } from './widgets.js';
 import { clock, count, span } from './words.js';
 
 const periods = [1, 2, 5, 15, 60]; // minutes
 const states = { awake: 'awake', waking: 'waking', starting: 'cold start' };
+
+const colourOf = palette();
 
 // modelTimeline calls onPeriod when the user chooses another period, and onModel with the model of a clicked bar.
 export function modelTimeline(onPeriod, onModel) {
@@ -31,6 +33,7 @@ export function modelTimeline(onPeriod, onModel) {
       const own = spans.filter((s) => s.devices?.includes(id));
       const packed = packLanes(own, before.get(id) ?? []);
       lanes.set(id, packed);
+      own.forEach((s, i) => s.model && colourOf(s.model, own.slice(Math.max(i - 4, 0), i + 5).map((near) => near.model)));
       return gpuRow(gpus.get(id), own, packed, view);
     }), devices.length ? axis(view) : el('p', { class: 'dim' }, 'No model was awake in this period. A request starts one.'));
   }

@@ -13,12 +13,13 @@ export function nextGPUCard(next, store) {
     el('div', { class: 'big' }, answer), el('small', null, why));
 }
 
-function nextGPUText({ blocked, available, guaranteed, ahead, start }) {
+function nextGPUText({ blocked, available, guaranteed, ahead, start, start_by: startBy, may_start_sooner: sooner }) {
   const turn = ahead ? `behind ${count(ahead, 'queued task')}` : 'first in the queue';
   if (blocked) return ['At your limit', blocked.message];
   if (available) return ['Now', `${count(available, 'GPU')} available`];
   if (guaranteed) return ['Guaranteed', `Borrowers are preempted for you. You would be ${turn}.`];
-  if (start) return [`About ${clock(start)}`, `in ${timeUntil(start)}, ${turn}`];
+  if (startBy) return [`By ${clock(startBy)} at the latest`, `Sooner if a task ends before its time limit, and later if others get ahead. You would be ${turn}.`];
+  if (start) return [`About ${clock(start)}${sooner ? ' or sooner' : ''}`, `in ${timeUntil(start)}, ${turn}`];
   return ['No estimate', `You would be ${turn}. It is not known when enough tasks end.`];
 }
 

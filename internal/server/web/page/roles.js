@@ -9,6 +9,9 @@ export function maySubmit(self) { return atLeast(self, 'tenant'); }
 // mayRun tells who may act on pools.
 export function mayRun(self) { return atLeast(self, 'operator'); }
 
+// mayAdminister tells who may set quotas.
+export function mayAdminister(self) { return atLeast(self, 'admin'); }
+
 // words say who one is.
 export function words(self) {
   const role = self.tenant ? (self.role === 'tenant' ? '' : self.role + ' of ') + 'tenant ' + self.tenant : self.role;

@@ -5,7 +5,7 @@ import { dayMs, plot } from './plot.js';
 import { card, facts, meter } from './widgets.js';
 import { percent } from './words.js';
 
-export function hours(n) { return n.toLocaleString('en', n < 1 ? { maximumSignificantDigits: 2 } : { maximumFractionDigits: n < 100 ? 1 : 0 }); }
+export function hours(n) { return n > 0 && n < 0.1 ? '< 0.1' : n.toLocaleString('en', { maximumFractionDigits: n < 100 ? 1 : 0 }); }
 
 export function saved(held, otherwise) { return !otherwise ? '–' : otherwise > held ? percent(1 - held / otherwise) : 'nothing'; }
 
@@ -23,8 +23,11 @@ export function modelSaving(report) {
     'Static packing keeps all such models awake, on as few GPUs as their memory allows.'));
 }
 
+// savesOnTasks is false for someone who only runs on whole GPUs, and for a saving that rounds to 0 %.
+export function savesOnTasks(total) { return total.static_gpu_hours > 1.005 * total.held_gpu_hours; }
+
 export function taskSaving({ total, rows, models }) {
-  return total.static_gpu_hours > 0 && card('The saving on tasks', comparison(total, rows, [
+  return savesOnTasks(total) && card('The saving on tasks', comparison(total, rows, [
     { key: 'held_gpu_hours', name: 'with gpupool', style: 'held', area: true },
     { key: 'static_gpu_hours', name: 'whole GPUs', style: 'would' },
   ]), el('p', { class: 'dim' }, 'Without slices and parking, each task would hold whole GPUs for its entire run.', models && " The models' workers count as tasks."));

@@ -1,11 +1,11 @@
 // The form that submits a task. A submission has an idempotency key, so that a second click or a retry makes one task.
+import { inFormTerms, textInput as input } from './dialog.js';
 import { el, fill } from './dom.js';
 import { call, idempotencyKey } from './net.js';
 import { go } from './place.js';
 import { maySubmit } from './roles.js';
 import { emptyState, field, options } from './widgets.js';
 
-const input = (name, attributes) => el('input', { name, autocomplete: 'off', spellcheck: 'false', ...attributes });
 const select = (name, choices, required) => el('select', { name, required }, options(choices));
 
 export function submit(root, store) {
@@ -56,14 +56,6 @@ function submitForm(store) {
   return form;
 }
 
-// inFormTerms replaces the API's names of fields in an error by their labels.
-function inFormTerms(message, form) {
-  return message.replace(/\bbody\.(\w+)/g, (text, name) => {
-    const label = form.elements[name]?.labels[0];
-    return label ? `${label.firstChild.textContent}:` : text;
-  });
-}
-
 function mainFields({ self, pools, tenants }) {
   const names = tenants.map((tenant) => tenant.name).filter((name) => name !== 'models');
   return [
@@ -73,7 +65,7 @@ function mainFields({ self, pools, tenants }) {
       self.home ? `On the server, where ~ is ${self.home}.` : 'An absolute path on the server. This sign-in has no home directory there.'),
     el('div', { class: 'fields' },
       field('GPUs', input('gpus', { value: '1', required: true }), '2, 1/7, 20GiB or 2:H100-80GB'),
-      field('Time limit', input('max_runtime'), 'Such as 4h. It may then start sooner.'),
+      field('Time limit', input('max_runtime'), 'Such as 4h, 90 (minutes) or 1-00:00:00. It may then start sooner.'),
       field('Name', input('name', { maxlength: 256 }), 'Optional'),
       !self.tenant && field('Tenant', select('tenant', [...new Set([self.pays || (names.length === 1 ? names[0] : ''), ...names])], true)),
       pools.length > 1 && field('Pool', select('pool', [['', 'the default pool'], ...pools.map((pool) => pool.name)]))),

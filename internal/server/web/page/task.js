@@ -51,7 +51,7 @@ export function task(root, store, at) {
     const name = taskName(shown) + (shown.array ? `[${shown.index}]` : '');
     document.title = `${name}: ${shown.state} · gpupool`;
     redraw(at.title, el('span', { class: 'clip', title: name }, name), ' ', el('small', null, `#${shown.id}`), ' ', badge(shown.state));
-    redraw(at.tools, maySubmit(store.self) && taskButtons(shown, refusal, poller.now));
+    redraw(at.tools, maySubmit(store.self) && taskButtons(latest, store.self, refusal, poller.now));
     redraw(lead, reasonCard(latest), notebookCard(shown, server, store.self));
     redraw(below, historyCard(past));
     redraw(beside, useCard(shown, use), array && card(link(`/tasks?array=${shown.array}`, null, 'Its sweep'), sweepProgress(array)),

@@ -19,11 +19,11 @@ export function reasonCard(explained) {
     sooner.length > 0 && [el('h3', null, 'To start sooner'), bullets(sooner)]);
 }
 
-function queueFacts({ task, code: reason, ahead = 0, reservation }) {
+function queueFacts({ task, code: reason, ahead = 0, behind, reservation }) {
   const eligible = !task.held && reason !== 'waiting_for_tasks' && reason !== 'waiting_for_begin';
   return facts([
-    ['Position', eligible && `${num(ahead + 1)} in the queue`],
-    ['Start', startText(task).replace(/^starts? /, '') + (task.expected_start_late ? ` (p90: ${clock(task.expected_start_late)})` : '')],
+    ['Position', eligible && `${num(ahead + 1)} in the queue${behind ? `: ${behind}` : ''}`],
+    ['Start', startText(task).replace(/^starts? /, '') + (task.expected_start_late && !task.start_by ? ` (p90: ${clock(task.expected_start_late)})` : '')],
     ['Waited', timeSince(task.submitted)],
     ['Reserved', reservation?.gpus.length && `GPU ${reservation.gpus.join(', ')}`],
     ['Expires', task.waits_until && `${clock(task.waits_until)}, if it still waits for other tenants`],

@@ -1,4 +1,4 @@
-// The Tasks tab: running, queued and ended tasks on one page. A sweep takes one row in each list, until it is opened.
+// The Tasks tab: running, queued and ended tasks on one page. A sweep is folded until it is opened.
 import { bar, el, fill, link, table } from './dom.js';
 import { call } from './net.js';
 import { privateQueued } from './outlook.js';
@@ -6,6 +6,7 @@ import { address } from './place.js';
 import { poll } from './poll.js';
 import { redraw } from './redraw.js';
 import { maySubmit } from './roles.js';
+import { selection } from './selection.js';
 import { sweepButtons } from './taskactions.js';
 import { hasEnded, meanUse, placeText, requestText, roughSpan, rowLink, slicesOf, startText, taskName, timeSince, timeUntil } from './taskwords.js';
 import { badge, emptyState, meter, tenantName } from './widgets.js';
@@ -17,20 +18,29 @@ const maxLimit = 1000;
 export function tasks(root, store, at) {
   let filters = at.filters;
   let limit = firstLimit;
+  let latest = null;
   const lists = el('div', { class: 'column tasklists' });
   const refusal = el('p', { role: 'alert', class: 'fault banner' });
   const poller = poll(3000, () => {
     const { tenant, pool, state, array, q } = filters;
     return call(address('/v1/task-overview', { tenant, pool, state, array, search: q, limit }));
-  }, draw);
-  fill(root, poller.fault, refusal, lists);
+  }, (answer) => {
+    latest = answer;
+    draw();
+  });
+  const picker = selection({ self: store.self, refusal, draw, reload: poller.now });
+  const toolbar = el('div', { class: 'selectbar' });
+  fill(root, poller.fault, refusal, lists, toolbar);
 
   function showMore() {
     limit = Math.min(4 * limit, maxLimit);
     poller.now();
   }
 
-  function draw({ running, queued, ended }) {
+  function draw() {
+    const { running, queued } = latest;
+    const ended = filters.state ? latest.ended : withoutUnfinishedSweeps(latest.ended);
+    picker.keep([...running.rows, ...queued.rows]);
     const narrowed = filters.q || filters.tenant || filters.array || !['queued', 'active', undefined].includes(filters.state);
     const others = narrowed ? 0 : privateQueued(queued, store, filters.pool);
     const sweep = filters.array && [...running.rows, ...queued.rows, ...ended.rows].find((row) => row.progress);
@@ -39,9 +49,11 @@ export function tasks(root, store, at) {
       el('div', { class: 'row cardhead' }, el('h2', null, `Sweep ${taskName(sweep.task)} `, el('small', null, `array ${sweep.task.array_spec}`)),
         sweep.progress.failed > (sweep.progress.cancelled ?? 0) && link(address('/tasks', { array: filters.array, state: 'failed,expired' }), { class: 'button' }, 'Show failed'),
         maySubmit(store.self) && sweepButtons(sweep, refusal, poller.now)), sweepProgress(sweep.progress)),
-    sections.map(([name, list]) => section(name, list, store, limit < maxLimit && showMore)),
+    sections.map(([name, list]) => section(name, list, store, picker, limit < maxLimit && showMore)),
     sections.length === 0 && noTasks(narrowed || filters.pool, filters.state, others, store.self),
     others > 0 && el('p', { class: 'dim' }, `Other tenants have ${count(others, 'task')} queued. Positions count them too.`));
+    redraw(toolbar, picker.toolbar());
+    picker.mark(lists);
   }
 
   return {
@@ -55,15 +67,22 @@ export function tasks(root, store, at) {
   };
 }
 
+// withoutUnfinishedSweeps leaves out the folded rows of sweeps that go on. Their other rows count their ended tasks.
+function withoutUnfinishedSweeps(list) {
+  const goesOn = ({ count: folded, progress }) => folded > 1 && progress?.running + progress?.waiting > 0;
+  const hidden = list.rows.filter(goesOn).reduce((n, row) => n + row.count, 0);
+  return { ...list, rows: list.rows.filter((row) => !goesOn(row)), tasks: list.tasks - hidden };
+}
+
 function noTasks(narrowed, state, others, self) {
   if (narrowed) return emptyState('No task matches the filters', link('/tasks', null, 'Show all tasks'));
   const title = state !== 'queued' ? 'No tasks' : others ? 'You have nothing queued' : 'The queue is empty';
   return emptyState(title, maySubmit(self) && [link('/submit', null, 'Run a task'), ', or type ', el('code', null, 'gpupool run COMMAND'), ' in a terminal.']);
 }
 
-function section(name, list, store, showMore) {
+function section(name, list, store, picker, showMore) {
   const columns = [
-    { name: 'Task', cell: (row) => [rowLink(row), rerunLinks(row)] },
+    { name: 'Task', cell: (row) => [el('div', { class: 'check' }, maySubmit(store.self) && picker.checkbox(row), rowLink(row)), rerunLinks(row)] },
     { name: name === 'Queued' ? 'Position' : 'State', cell: stateCell },
     { name: 'Tenant', cell: ({ task }) => tenantName(task.tenant, store.self) },
     { name: 'Request', cell: ({ task }) => [requestText(task), store.pools.length > 1 && el('small', null, ` in ${task.pool}`)] },

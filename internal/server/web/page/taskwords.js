@@ -6,6 +6,10 @@ export function hasEnded(task) { return ['succeeded', 'failed', 'cancelled', 'ex
 
 // commandLine writes a command as it would be typed into a shell.
 export function commandLine(words = []) {
+  if (words[1] === 'slurm' && words[2] === '_job') { // Show what the user typed, and not the job's supervisor.
+    const [first = '', ...rest] = words.slice(3);
+    return commandLine(/^--(script|wrap)=/.test(first) ? ['sbatch', first.replace('--script=', ''), ...rest].filter(Boolean) : words.slice(3));
+  }
   if (words.length === 3 && words[0] === 'sh' && words[1] === '-c') return words[2];
   return words.map((word) => (/^[\w@%+=:,./-]+$/.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`)).join(' ');
 }
@@ -34,7 +38,8 @@ export function timeUntil(time) { return roughSpan((Date.parse(time) - Date.now(
 
 export function startText(task) {
   if (task.held) return 'on hold';
-  if (task.expected_start) return `starts about ${clock(task.expected_start)}`;
+  if (task.start_by) return `starts by ${clock(task.start_by)} at the latest`;
+  if (task.expected_start) return `starts about ${clock(task.expected_start)}${task.may_start_sooner ? ' or sooner' : ''}`;
   if (Date.parse(task.begin) > Date.now()) return `not before ${clock(task.begin)}`;
   return task.reason.code === 'waiting_for_tasks' ? 'after other tasks' : 'start unknown';
 }

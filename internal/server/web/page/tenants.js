@@ -1,22 +1,30 @@
 // Tenants against their quota.
 import { bar, el, fill, link, table } from './dom.js';
 import { matcher } from './filters.js';
+import { askQuota } from './quota.js';
+import { mayAdminister } from './roles.js';
 import { count, num } from './words.js';
 
 export function tenants(root, store, at) {
   let filters = at.filters;
+  let warning = '';
+  const edit = mayAdminister(store.self) && ((tenant) => askQuota(tenant, store.tenants, (answer) => {
+    warning = answer.warning;
+    store.loadPools();
+  }));
+  fill(at.tools, edit && el('button', { 'data-key': 'newtenant', onclick: () => edit(null) }, 'Add a tenant'));
 
   function render() {
     const match = matcher(filters.q);
     const list = store.tenants.filter((t) => !match || match(t.name));
     const most = Math.max(1, ...list.map((t) => Math.max(t.held_gpus, t.limit_gpus || 0, t.guarantee_gpus || 0)));
-    fill(root, el('p', { class: 'tools dim', role: 'status' }, count(list.length, 'tenant')), table('Tenants', columns(most), list, 'No tenant matches the search.'));
+    fill(root, warning && el('p', { class: 'note', role: 'alert' }, warning), el('p', { class: 'tools dim', role: 'status' }, count(list.length, 'tenant')), table('Tenants', columns(most, edit), list, 'No tenant matches the search.'));
   }
 
   return { update(topics) { if (topics.has('tenants')) render(); }, filter(f) { filters = f; render(); } };
 }
 
-function columns(most) {
+function columns(most, edit) {
   return [
     { name: 'Tenant', cell: (t) => link('/?tenant=' + encodeURIComponent(t.name), null, t.name) },
     { name: 'Allocated', class: 'n', cell: (t) => num(t.held_gpus) },
@@ -26,7 +34,9 @@ function columns(most) {
     { name: 'Running', class: 'n', cell: (t) => ofMost(t.running, t.max_running) },
     { name: 'Queued', class: 'n', cell: (t) => link(`/tasks?state=queued&tenant=${encodeURIComponent(t.name)}`, null, ofMost(t.waiting, t.max_waiting)) },
     { name: 'Weight', class: 'n', cell: (t) => num(t.weight) },
-  ];
+    edit && { name: 'Actions', class: 'n acts', cell: (t) => (t.configured ? el('small', null, 'set in the configuration file')
+      : el('button', { 'data-key': `quota-${t.name}`, 'aria-label': `Set quota of ${t.name}`, onclick: () => edit(t) }, 'Set quota')) },
+  ].filter(Boolean);
 }
 
 function ofMost(n, most) { return most ? `${num(n)} of ${num(most)}` : num(n); }

@@ -1,11 +1,12 @@
-// The Usage tab: GPU hours by user, tokens by key, and the saving. docs/savings.md defines the figures.
+// The Usage tab: GPU hours by day and by user, tokens by key, and the saving. docs/savings.md defines the figures.
+import { csvButton } from './csv.js';
 import { bar, el, fill, table } from './dom.js';
 import { call } from './net.js';
 import { address, setFilters } from './place.js';
-import { dayMs } from './plot.js';
+import { dayMs, plot } from './plot.js';
 import { poll } from './poll.js';
 import { redraw } from './redraw.js';
-import { hours, modelSaving, saved, spentByModels, taskSaving } from './saving.js';
+import { hours, modelSaving, saved, savesOnTasks, spentByModels, taskSaving } from './saving.js';
 import { roughSpan } from './taskwords.js';
 import { options, tenantName, tiles } from './widgets.js';
 import { clock, count, num, percent } from './words.js';
@@ -20,7 +21,7 @@ export function usage(root, store, at) {
   const poller = poll(15000, () => {
     const from = new Date(Date.now() - (period.value - 1) * dayMs).toISOString().slice(0, 10);
     return Promise.all([call('/v1/model-usage'), ...['tenant', 'day', 'pool'].map((by) => call(address('/v1/report', { by, from })))]);
-  }, ([keys, byTenant, byDay, byPool]) => redraw(page, summary(byDay),
+  }, ([keys, byTenant, byDay, byPool]) => redraw(page, summary(byDay), trendCard(byDay),
     hoursCard('GPU hours by user', 'Tenant', (row) => tenantName(row.tenant, store.self), byTenant.rows),
     tokensCard(keys.items, store.self),
     el('div', { class: 'halves' }, byDay.models && modelSaving(byDay.models), taskSaving(byDay)),
@@ -35,9 +36,25 @@ function summary({ total, models, since }) {
     ['GPU hours', hours(total.held_gpu_hours), `since ${clock(since)}`],
     ['Idle', idleShare(total), 'of those hours'],
     ['Mean wait', meanWait(total), `of ${count(total.placed, 'start')}`],
-    ['Saved on tasks', saved(total.held_gpu_hours, total.static_gpu_hours), 'against whole GPUs'],
+    savesOnTasks(total) && ['Saved on tasks', saved(total.held_gpu_hours, total.static_gpu_hours), 'against whole GPUs'],
     models && ['Saved on models', saved(spentByModels(models), models.dedicated_gpu_hours), 'against dedicated GPUs'],
   ]);
+}
+
+const figures = ['held_gpu_hours', 'held_idle_gpu_hours', 'static_gpu_hours', 'placed', 'waited_s', 'succeeded', 'failed'];
+
+// trendCard shows a day without tasks as zero, which the report leaves out.
+function trendCard({ rows }) {
+  if (rows.length === 0) return null;
+  const byStart = new Map(rows.map((row) => [Date.parse(row.day), row]));
+  const periods = [];
+  for (let from = Math.min(...byStart.keys()); from <= Math.max(Date.now(), ...byStart.keys()); from += dayMs) {
+    periods.push({ held_gpu_hours: 0, held_idle_gpu_hours: 0, ...byStart.get(from), from, to: from + dayMs });
+  }
+  const series = [{ key: 'held_gpu_hours', name: 'allocated', style: 'held', area: true }, { key: 'held_idle_gpu_hours', name: 'of which idle', style: 'needed', area: true }];
+  return el('section', { class: 'card trend' },
+    el('div', { class: 'row cardhead' }, el('h2', null, 'GPU hours by day ', el('small', null, 'UTC')), csvButton('usage by day', ['day', ...figures], rows)),
+    plot({ title: 'GPU hours by day', periods, series, days: true, format: hours }));
 }
 
 function legend(entries) { return el('ul', { class: 'legend' }, Object.entries(entries).map(([kind, name]) => el('li', null, el('i', { class: `seg ${kind}` }), name))); }
@@ -45,7 +62,8 @@ function legend(entries) { return el('ul', { class: 'legend' }, Object.entries(e
 function hoursCard(title, name, cell, rows) {
   const sorted = [...rows].sort((a, b) => b.held_gpu_hours - a.held_gpu_hours);
   const total = rows.reduce((sum, row) => sum + row.held_gpu_hours, 0);
-  return el('section', { class: 'card flush' }, el('div', { class: 'row cardhead' }, el('h2', null, title), legend({ held: 'allocated', idle: 'of which idle' })),
+  return el('section', { class: 'card flush' }, el('div', { class: 'row cardhead' }, el('h2', null, title), legend({ held: 'allocated', idle: 'of which idle' }),
+    csvButton(`usage by ${name.toLowerCase()}`, [name.toLowerCase(), ...figures], sorted)),
     table(title, [
       { name, cell },
       { name: 'Share', class: 'wide', cell: (row) => bar([
@@ -76,7 +94,8 @@ function tokensCard(items, self) {
   const rows = sumByKey(items);
   const total = rows.reduce((sum, row) => sum + tokensOf(row), 0);
   return el('section', { class: 'card flush' },
-    el('div', { class: 'row cardhead' }, el('h2', null, 'Tokens by key ', el('small', null, 'all time')), legend({ asleep: 'in', held: 'out' })),
+    el('div', { class: 'row cardhead' }, el('h2', null, 'Tokens by key ', el('small', null, 'all time')), legend({ asleep: 'in', held: 'out' }),
+      csvButton('tokens by key', ['tenant', 'key', 'key_name', ...Object.keys(counters)], rows)),
     table('Tokens by key', [
       { name: 'Key', cell: (row) => el('span', { title: row.key }, row.key_name || row.key || 'before keys were counted') },
       { name: 'Share', class: 'wide', cell: (row) => bar([

@@ -48,8 +48,20 @@ function copyBlock({ currentTarget: button }) {
 export function tenantName(name, self) {
   if (!name) return el('span', { class: 'tenant dim' }, 'another tenant');
   const own = name === (self.tenant || self.pays);
-  return el('span', { class: `tenant ${colourOf(name)}`, title: name }, name, own && el('small', null, ' (you)'));
+  return el('span', { class: `tenant ${tenantColour(name)}`, title: name }, name, own && el('small', null, ' (you)'));
 }
 
-// colourOf returns one of the classes c0 to c9 of style.css.
-export function colourOf(name) { return `c${[...name].reduce((hash, c) => (hash * 137 + c.codePointAt(0)) % 9973, 7) % 10}`; }
+// palette returns a function that gives each name one of the classes c0 to c9 of style.css. It hands them out in order,
+// so that the first ten all differ. After that it passes over those of a name's neighbours.
+export function palette() {
+  const given = new Map();
+  return (name, neighbours = []) => {
+    if (!given.has(name)) {
+      const inOrder = Array.from({ length: 10 }, (_, i) => `c${(given.size + i) % 10}`);
+      given.set(name, inOrder.find((colour) => !neighbours.some((other) => given.get(other) === colour)) ?? inOrder[0]);
+    }
+    return given.get(name);
+  };
+}
+
+const tenantColour = palette();

@@ -1,0 +1,21 @@
+// Saves a table as a CSV file.
+import { el } from './dom.js';
+
+// cell quotes text, and puts an apostrophe before what a spreadsheet would run as a formula.
+function cell(value) {
+  if (typeof value === 'number') return String(Math.round(value * 1e4) / 1e4);
+  return `"${String(value ?? '').replace(/^(?=\s*[=+\-@]|[\t\r])/, "'").replaceAll('"', '""')}"`;
+}
+
+export function saveFile(blob, fileName) {
+  const href = URL.createObjectURL(blob);
+  el('a', { href, download: fileName }).click();
+  setTimeout(() => URL.revokeObjectURL(href), 60000);
+}
+
+// csvButton saves the given keys of rows. The keys are the API's, and are the file's first line.
+export function csvButton(name, keys, rows) {
+  const text = () => [keys.join(), ...rows.map((row) => keys.map((key) => cell(row[key])).join()), ''].join('\r\n');
+  const onclick = () => saveFile(new Blob([text()], { type: 'text/csv' }), `gpupool-${name.replaceAll(' ', '-')}.csv`);
+  return rows.length > 0 && el('button', { class: 'link', 'data-key': `csv ${name}`, 'aria-label': `Download CSV of ${name}`, onclick }, 'Download CSV');
+}
