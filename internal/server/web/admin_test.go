@@ -85,8 +85,8 @@ func TestAdminActs(t *testing.T) {
 	b.click("[data-key=quota-ann]")
 	b.refuses("limit_gpus", "many", "Quota limit: expected")
 	b.checkLooks("quota")
-	b.accepts("limit_gpus", "2", "guarantee_gpus", "1/2")
-	b.sees("50 % of its limit")
+	b.accepts("limit_gpus", "4", "guarantee_gpus", "1/2")
+	b.sees("25 % of its limit")
 
 	b.visit(taskPath(queued))
 	b.sees("at the latest")
