@@ -173,6 +173,13 @@ components:
     Explanation:
       additionalProperties: false
       properties:
+        actions:
+          description: Which of park, resize, preempt and rerun the task allows now
+          items:
+            type: string
+          type:
+            - array
+            - "null"
         ahead:
           description: Number of tasks ahead of it in the queue
           format: int64
@@ -180,6 +187,9 @@ components:
         array:
           $ref: "#/components/schemas/Progress"
           description: Progress of its array
+        behind:
+          description: Whose tasks it waits behind and why, as a sentence
+          type: string
         code:
           description: Machine-readable reason code
           examples:
@@ -2494,10 +2504,17 @@ components:
         guaranteed:
           description: The task would be within its tenant's guaranteed quota, and may preempt borrowers
           type: boolean
+        may_start_sooner:
+          description: A task of unknown length could end before start
+          type: boolean
         pool:
           type: string
         start:
           description: Estimated start if no GPU is available, without backfill or preemption; absent if unknown
+          format: date-time
+          type: string
+        start_by:
+          description: "Latest start in the present order, from time limits. If present, start is no estimate: show this instead"
           format: date-time
           type: string
       required:
@@ -3916,6 +3933,9 @@ components:
         max_runtime:
           description: Time limit over all attempts, as requested or as imposed by the pool
           type: string
+        may_start_sooner:
+          description: A task of unknown length could end before expected_start
+          type: boolean
         members:
           description: Present while the task holds resources
           items:
@@ -4032,6 +4052,10 @@ components:
           description: Number of tasks in its array; their IDs are consecutive
           format: int64
           type: integer
+        start_by:
+          description: "Latest start in the present order, from time limits. If present, expected_start is no estimate: show this instead"
+          format: date-time
+          type: string
         started:
           description: Start of its latest run
           format: date-time
@@ -4107,12 +4131,12 @@ components:
             - string
             - "null"
         max_runtime:
-          description: Time limit over all attempts; none for no limit
+          description: Time limit over all attempts; none for no limit; +2h adds to the present one
           examples:
             - 4h
           maxLength: 32
-          pattern: ^(0|([0-9]{1,3}d(([0-9]{1,5}(\.[0-9]{1,3})?(ms|s|m|h)){1,4})?|([0-9]{1,5}(\.[0-9]{1,3})?(ms|s|m|h)){1,4})|none)?$
-          patternDescription: a duration such as 30s, 1h30m or 2d, or none
+          pattern: ^(\+?((([0-9]{1,3}d(([0-9]{1,5}(\.[0-9]{1,3})?(ms|s|m|h)){1,4})?|([0-9]{1,5}(\.[0-9]{1,3})?(ms|s|m|h)){1,4})|([0-9]{1,3}(\.[0-9]{1,3})? ?([smhdw]|secs?|seconds?|mins?|minutes?|hrs?|hours?|days?|weeks?) ?){1,2}|([0-9]{1,3}-)?[0-9]{1,4}:[0-5][0-9]:[0-5][0-9])|[0-9]{1,6}|[0-9]{1,3}-[0-9]{1,2}(:[0-5][0-9])?)|none|never|unlimited|UNLIMITED|infinite|INFINITE)?$
+          patternDescription: +2h to add time; a duration such as 4h, 1h30m or 2d; Slurm's 90 (minutes), 4:00:00 or 1-12:00:00; or none
           type:
             - string
             - "null"
@@ -4347,7 +4371,7 @@ components:
           examples:
             - 2h
           maxLength: 32
-          pattern: ^(0|([0-9]{1,3}d(([0-9]{1,5}(\.[0-9]{1,3})?(ms|s|m|h)){1,4})?|([0-9]{1,5}(\.[0-9]{1,3})?(ms|s|m|h)){1,4}))?$
+          pattern: ^(0|(([0-9]{1,3}d(([0-9]{1,5}(\.[0-9]{1,3})?(ms|s|m|h)){1,4})?|([0-9]{1,5}(\.[0-9]{1,3})?(ms|s|m|h)){1,4})|([0-9]{1,3}(\.[0-9]{1,3})? ?([smhdw]|secs?|seconds?|mins?|minutes?|hrs?|hours?|days?|weeks?) ?){1,2}|([0-9]{1,3}-)?[0-9]{1,4}:[0-5][0-9]:[0-5][0-9]))?$
           patternDescription: a duration such as 30s, 1h30m or 2d
           type:
             - string
@@ -4435,8 +4459,8 @@ components:
           examples:
             - 4h
           maxLength: 32
-          pattern: ^(0|([0-9]{1,3}d(([0-9]{1,5}(\.[0-9]{1,3})?(ms|s|m|h)){1,4})?|([0-9]{1,5}(\.[0-9]{1,3})?(ms|s|m|h)){1,4}))?$
-          patternDescription: a duration such as 30s, 1h30m or 2d
+          pattern: ^(((([0-9]{1,3}d(([0-9]{1,5}(\.[0-9]{1,3})?(ms|s|m|h)){1,4})?|([0-9]{1,5}(\.[0-9]{1,3})?(ms|s|m|h)){1,4})|([0-9]{1,3}(\.[0-9]{1,3})? ?([smhdw]|secs?|seconds?|mins?|minutes?|hrs?|hours?|days?|weeks?) ?){1,2}|([0-9]{1,3}-)?[0-9]{1,4}:[0-5][0-9]:[0-5][0-9])|[0-9]{1,6}|[0-9]{1,3}-[0-9]{1,2}(:[0-5][0-9])?)|none|never|unlimited|UNLIMITED|infinite|INFINITE)?$
+          patternDescription: a duration such as 4h, 1h30m or 2d; Slurm's 90 (minutes), 4:00:00 or 1-12:00:00; or none
           type:
             - string
             - "null"
