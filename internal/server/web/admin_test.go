@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"net/http"
 	"os"
+	"path"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -51,7 +52,10 @@ func (p *pool) task(id uint64) apitype.Task {
 func stallingHub(t *testing.T) {
 	repo := hubtest.Directory(t, modelfiletest.Write(t, t.TempDir(), modelfiletest.Tiny()))
 	for _, entry := range hubtest.Serve(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if r.Method == http.MethodGet && strings.HasSuffix(r.URL.Path, ".safetensors") && r.Header.Get("Range") == "" {
+		if r.Method == http.MethodGet && strings.HasSuffix(r.URL.Path, ".safetensors") {
+			weights := repo[path.Base(r.URL.Path)]
+			fmt.Fprint(w, weights[:len(weights)/2])
+			_ = http.NewResponseController(w).Flush() // The client may have left.
 			<-r.Context().Done()
 			return
 		}
@@ -144,14 +148,14 @@ func checkMember(b *tab, p *pool, running, queued, sweep uint64) {
 		b.t.Errorf("8h and 2h more are %s", got)
 	}
 
-	for path, shown := range map[string]string{"/tenants": "of its limit", "/": "GPU 1", "/models": "org/m"} { // map order is irrelevant
-		b.visit(path)
+	for view, shown := range map[string]string{"/tenants": "of its limit", "/": "GPU 1", "/models": "org/m"} { // map order is irrelevant
+		b.visit(view)
 		b.sees(shown)
 		b.until("!document.querySelector('[data-key^=quota-], [data-key=newtenant], [data-key^=cordon-], [data-key=addmodel]')")
 	}
 	for _, request := range []string{"PUT /v1/tenants/ann", "POST /v1/gpus/0/cordon", "POST /v1/gpus/0/drain", "PUT /v1/models"} {
-		method, path, _ := strings.Cut(request, " ")
-		status := js[int](b, fmt.Sprintf("import('/page/net.js').then(net => net.call(%q, {method: %q, body: {}})).catch(e => e.status)", path, method))
+		method, route, _ := strings.Cut(request, " ")
+		status := js[int](b, fmt.Sprintf("import('/page/net.js').then(net => net.call(%q, {method: %q, body: {}})).catch(e => e.status)", route, method))
 		if status != http.StatusForbidden {
 			b.t.Errorf("a member's %s got %d", request, status)
 		}
