@@ -15,6 +15,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync"
 	"syscall"
 
 	"golang.org/x/sync/errgroup"
@@ -143,6 +144,7 @@ const partialSuffix = ".incomplete"
 func (r *Repo) Download(ctx context.Context, files []File, cache string, progress io.Writer) (dir string, err error) {
 	const advice = "free some space, or set HF_HOME to a directory on another disk"
 	repo := RepoDir(cache, r.ID)
+	defer Hold(cache, r.ID)()
 	ref := filepath.Join(repo, "refs", r.Revision)
 	if err := errors.Join(os.MkdirAll(filepath.Join(repo, "blobs"), 0o755), os.MkdirAll(filepath.Dir(ref), 0o755)); err != nil { //nolint:gosec // Engines of other users read it.
 		return "", fmt.Errorf("cannot write to the cache %s, so set HF_HOME to another directory: %w", cache, err)
@@ -157,14 +159,9 @@ func (r *Repo) Download(ctx context.Context, files []File, cache string, progres
 	dir = filepath.Join(repo, "snapshots", r.Commit)
 	group, ctx := errgroup.WithContext(ctx)
 	group.SetLimit(4)
+	var receipts sync.Mutex
 	for _, f := range files {
-		group.Go(func() error {
-			blob := filepath.Join(repo, "blobs", f.blob())
-			if err := r.fetch(ctx, f, blob, progress); err != nil {
-				return err
-			}
-			return link(blob, filepath.Join(dir, f.Name))
-		})
+		group.Go(func() error { return r.fetchAndLink(ctx, f, repo, &receipts, progress) })
 	}
 	if err = group.Wait(); err == nil {
 		err = os.WriteFile(ref, []byte(r.Commit), 0o644) //nolint:gosec // as above

@@ -136,7 +136,7 @@ func TestParseSource(t *testing.T) {
 		"https://huggingface.co/o/m/resolve/main/a/b%20c.gguf?download=true": "{o/m main a/b c.gguf}",
 		"qwen3:8b": "", "https://example.org/o/m": "", "o/m@a%2F..%2F..": "", "./o/m": "", "venv/bin/vllm": "",
 	} {
-		if got, ok := hub.ParseSource(text, []string{"HF_ENDPOINT=http://mirror/"}); ok != (want != "") || ok && fmt.Sprint(got) != want {
+		if got, ok := hub.ParseSource(text, []string{"HF_ENDPOINT=http://mirror/"}); ok != (want != "") || ok && fmt.Sprintf("{%s %s %s}", got.ID, got.Revision, got.Variant) != want {
 			t.Errorf("%s: got %v, %t", text, got, ok)
 		}
 	}

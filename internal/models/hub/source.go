@@ -59,3 +59,15 @@ func CheckSource(text string) error {
 	}
 	return fmt.Errorf("expected a Hugging Face ID such as Qwen/Qwen3-8B, its URL, or an absolute path, got %q", text)
 }
+
+// String returns the form that ParseSource reads.
+func (s Source) String() string {
+	text := s.ID
+	if s.Revision != "" {
+		text += "@" + s.Revision
+	}
+	if s.Variant != "" {
+		text += ":" + strings.ReplaceAll(s.Variant, "%", "%25")
+	}
+	return text
+}
