@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -66,4 +67,20 @@ func hubSnapshot(source, revision string, env []string) (string, error) {
 		return "", fmt.Errorf("%s: expected a commit, got %.60q; download the model again", ref, snapshot)
 	}
 	return filepath.Join(repo, "snapshots", snapshot), nil
+}
+
+// IsIncomplete reports whether the model at a path has lost files, as when a cache was cleaned. It reads no content.
+func IsIncomplete(path string) bool {
+	isGone := func(path string) bool {
+		_, err := os.Stat(path)
+		return errors.Is(err, fs.ErrNotExist)
+	}
+	names, err := listNames(path)
+	if err != nil { // It is a file, or is gone.
+		_, err := numberedShards(path)
+		return isGone(path) || errors.Is(err, fs.ErrNotExist)
+	}
+	_, weights, err := chooseWeights(path, names)
+	hasLostBlob := slices.ContainsFunc(names, func(name string) bool { return isGone(filepath.Join(path, name)) })
+	return hasLostBlob || errors.Is(err, fs.ErrNotExist) || err == nil && len(weights) == 0
 }
