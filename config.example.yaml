@@ -186,6 +186,7 @@ podman:
 #     unlisted: false    # leave it out of /v1/models
 #     context_length: 32768    # to list there
 #     upstream_name: qwen      # the model name to send to the engine
+#     kind: chat               # what a new revision must answer
 #     strip_params: [top_k]    # these three rewrite requests (docs/models.md)
 #     set_params: {temperature: 0.7}
 #     presets: {gpt-4o-mini: {max_tokens: 512}}

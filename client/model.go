@@ -105,7 +105,7 @@ func (c *Client) ModelRequests(ctx context.Context, since string) iter.Seq2[apit
 	return jsonLines[apitype.ModelRequest](ctx, c, get("/v1/model-requests").with(values("since", since)))
 }
 
-// UndoModel makes an earlier revision of a model its latest. The number 0 selects the previous one that has not failed.
+// UndoModel makes an earlier revision of a model its latest. The number 0 reverts the last change instead, whatever it was.
 // It requires the operator role.
 func (c *Client) UndoModel(ctx context.Context, name string, number int) (apitype.Model, error) {
 	return fetch[apitype.Model](ctx, c, post(modelPath(name, "undo"), nil).with(values("to", strconv.Itoa(number))))
@@ -119,4 +119,10 @@ func (c *Client) RestartModel(ctx context.Context, name string) (apitype.Model, 
 // ExportModels returns the definitions of all models, without secrets' values. It requires the operator role.
 func (c *Client) ExportModels(ctx context.Context) (apitype.ModelExport, error) {
 	return fetch[apitype.ModelExport](ctx, c, get("/v1/model-export"))
+}
+
+// ModelFiles lists what the models' revisions use of Hugging Face's caches. It requires the operator role.
+func (c *Client) ModelFiles(ctx context.Context) ([]apitype.ModelFileUse, error) {
+	all, err := fetch[apitype.ModelFileUses](ctx, c, get("/v1/model-files"))
+	return all.Items, err
 }

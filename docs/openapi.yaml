@@ -1213,6 +1213,11 @@ components:
             - "null"
         id:
           type: string
+        kind:
+          description: chat, completion, embedding, reranking or transcription; absent if unknown
+          examples:
+            - chat
+          type: string
         loading:
           description: A load is under way; it ends when the model is awake or has failed
           type: boolean
@@ -1478,6 +1483,46 @@ components:
       required:
         - models
       type: object
+    ModelFileUse:
+      additionalProperties: false
+      properties:
+        model:
+          type: string
+        needed:
+          description: It is served, is about to be, or comes back if a change fails. Otherwise only an undo would use it
+          type: boolean
+        paths:
+          description: Its files and directories in caches, with symbolic links resolved as well
+          items:
+            type: string
+          type:
+            - array
+            - "null"
+        repos:
+          description: Words that may be IDs on the hub, of which it may read any file
+          items:
+            type: string
+          type:
+            - array
+            - "null"
+        revision:
+          format: int64
+          type: integer
+      required:
+        - model
+        - revision
+        - needed
+      type: object
+    ModelFileUses:
+      additionalProperties: false
+      properties:
+        items:
+          items:
+            $ref: "#/components/schemas/ModelFileUse"
+          type: array
+      required:
+        - items
+      type: object
     ModelFit:
       additionalProperties: false
       properties:
@@ -1496,6 +1541,9 @@ components:
           type:
             - array
             - "null"
+        brief:
+          description: The main point of summary, in a line
+          type: string
         cannot_sleep:
           description: Why its engines are stopped instead of put to sleep, if a check of their sleep has failed
           type: string
@@ -1647,6 +1695,9 @@ components:
           type:
             - array
             - "null"
+        commit:
+          description: The commit of its source on the hub
+          type: string
         created:
           description: Absent if an earlier release stored it
           format: date-time
@@ -1843,6 +1894,9 @@ components:
         at:
           description: When it arrived
           format: date-time
+          type: string
+        cause:
+          description: Why it was refused or failed. It quotes neither the request nor its engine
           type: string
         completion_tokens:
           format: int64
@@ -2141,6 +2195,17 @@ components:
           maxLength: 1024
           pattern: ^([^\x00-\x20\x7f-][^\x00-\x20\x7f]*)?$
           patternDescription: an image such as docker.io/library/python:3.12
+          type:
+            - string
+            - "null"
+        kind:
+          description: What it must answer. By default that is detected, and a new revision must answer what its predecessor did
+          enum:
+            - chat
+            - completion
+            - embedding
+            - reranking
+            - null
           type:
             - string
             - "null"
@@ -5932,6 +5997,26 @@ paths:
       summary: Export the models' definitions, without secrets' values
       tags:
         - models
+  /v1/model-files:
+    get:
+      description: For operators and admins.
+      operationId: model-files
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/ModelFileUses"
+          description: OK
+        default:
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/Problem"
+          description: Error
+      summary: List the downloaded files that each revision uses
+      tags:
+        - models
   /v1/model-host:
     get:
       description: For operators and admins.
@@ -6284,12 +6369,12 @@ paths:
             description: Name or alias of the model; a slash in it is written %2F
             maxLength: 256
             type: string
-        - description: "Number of the revision; default: the previous one that has not failed"
+        - description: "Number of the revision; default: revert the last change, also of a setting that applies at once"
           explode: false
           in: query
           name: to
           schema:
-            description: "Number of the revision; default: the previous one that has not failed"
+            description: "Number of the revision; default: revert the last change, also of a setting that applies at once"
             format: int64
             maximum: 9007199254740992
             minimum: 0
@@ -6307,7 +6392,7 @@ paths:
               schema:
                 $ref: "#/components/schemas/Problem"
           description: Error
-      summary: Return to an earlier revision of a model
+      summary: Revert a model's last change, or return to a revision
       tags:
         - models
   /v1/models/{model}/unload:

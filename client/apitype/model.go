@@ -12,6 +12,7 @@ import (
 type ModelSpec struct {
 	Name    string   `json:"name" yaml:"name" minLength:"1" maxLength:"256" doc:"The name that requests use; it may contain spaces" example:"qwen-7b"`
 	Engine  string   `json:"engine,omitempty" yaml:"engine,omitempty" doc:"Kind of engine, which decides how it is sized and put to sleep; detected from the command by default"`
+	Kind    string   `json:"kind,omitempty" yaml:"kind,omitempty" enum:"chat,completion,embedding,reranking" doc:"What it must answer. By default that is detected, and a new revision must answer what its predecessor did"`
 	Source  string   `json:"source,omitempty" yaml:"source,omitempty" format:"no-zero" maxLength:"4096" doc:"A Hugging Face ID or URL, or an absolute path that the engine sees. The server downloads it and chooses the command; command then holds only further flags"`
 	Command []string `json:"command" yaml:"command,omitempty" required:"false" format:"no-zero" maxItems:"4096" doc:"Starts the engine, which must listen on 127.0.0.1 at $PORT. An adapter has none" example:"[\"vllm\",\"serve\",\"Qwen/Qwen2.5-7B-Instruct\",\"--port\",\"$PORT\"]"`
 	GPUs    string   `json:"gpus,omitempty" yaml:"gpus,omitempty" format:"gpus" maxLength:"256" doc:"A count, a fraction, a MIG profile or an amount of memory; by default the engine is sized from the model's files and shares a GPU" example:"20GiB"`
@@ -79,6 +80,7 @@ type Model struct {
 	Fit     *ModelFit    `json:"fit,omitempty" doc:"Expected memory needs of the model, and which models can share a GPU with it. Returned only to operators and admins, and not in lists"`
 	Fixed   bool         `json:"fixed,omitempty" doc:"It is defined in the configuration file, and changed there"`
 
+	Kind    string `json:"kind,omitempty" doc:"chat, completion, embedding, reranking or transcription; absent if unknown" example:"chat"`
 	Problem string `json:"problem,omitempty" doc:"Why its entry in the configuration file is not in effect; for operators and admins"`
 
 	AliasOf       string `json:"alias_of,omitempty" doc:"For the entry of an alias: the model that it names"`
@@ -128,6 +130,7 @@ type ModelCopy struct {
 type ModelFit struct {
 	Engine  string `json:"engine" doc:"Kind of inference engine, as configured or as detected from the command"`
 	Summary string `json:"summary"`
+	Brief   string `json:"brief,omitempty" doc:"The main point of summary, in a line"`
 
 	WeightsMiB int64 `json:"weights_mib,omitempty"`
 	KVMiB      int64 `json:"kv_mib,omitempty" doc:"KV cache size per GPU when other models compete for the GPU's memory"`

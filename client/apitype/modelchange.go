@@ -46,6 +46,7 @@ type ModelHistoryEntry struct {
 	Serving bool      `json:"serving,omitempty" doc:"New engines get this revision"`
 	Failure string    `json:"failure,omitempty"`
 	Changed []string  `json:"changed,omitempty" doc:"The fields and files in which it differs from the entry before it"`
+	Commit  string    `json:"commit,omitempty" doc:"The commit of its source on the hub"`
 	Spec    ModelSpec `json:"spec" doc:"What its owner said"`
 }
 
@@ -53,4 +54,18 @@ type ModelHistoryEntry struct {
 type ModelExport struct {
 	Models   []ModelSpec `json:"models" nullable:"false"`
 	Warnings []string    `json:"warnings,omitempty" doc:"What a server needs beside these definitions, such as the secrets that were left out"`
+}
+
+// ModelFileUse is what one revision of a model may read of Hugging Face's caches.
+type ModelFileUse struct {
+	Model    string   `json:"model"`
+	Revision int      `json:"revision"`
+	Needed   bool     `json:"needed" doc:"It is served, is about to be, or comes back if a change fails. Otherwise only an undo would use it"`
+	Paths    []string `json:"paths,omitempty" doc:"Its files and directories in caches, with symbolic links resolved as well"`
+	Repos    []string `json:"repos,omitempty" doc:"Words that may be IDs on the hub, of which it may read any file"`
+}
+
+// ModelFileUses lists the uses of all models.
+type ModelFileUses struct {
+	Items []ModelFileUse `json:"items" nullable:"false"`
 }

@@ -12,6 +12,7 @@ type ModelRequest struct {
 	Key     string    `json:"key" doc:"ID of the API token, or of the user if authenticated without one"`
 	KeyName string    `json:"key_name,omitempty"`
 	Status  string    `json:"status" doc:"ok, left (the client disconnected), or the code of its error"`
+	Cause   string    `json:"cause,omitempty" doc:"Why it was refused or failed. It quotes neither the request nor its engine"`
 	Verdict string    `json:"verdict,omitempty" enum:"good,bad" doc:"Whether the request met the model's SLOs; set only for streamed requests and server-side failures"`
 	Prompt  int       `json:"prompt_tokens"`
 	Answer  int       `json:"completion_tokens"`

@@ -16,6 +16,18 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
+// The values of Model.Kind.
+const (
+	KindChat          = "chat"
+	KindCompletion    = "completion" // It continues a text, but has no chat template.
+	KindEmbedding     = "embedding"
+	KindReranking     = "reranking"
+	KindTranscription = "transcription"
+)
+
+// MayChat reports whether the model is of the kind chat, or of an unknown kind.
+func (m Model) MayChat() bool { return m.Kind == KindChat || m.Kind == "" }
+
 // CheckForm validates a spec without a server. It must describe either a model with an engine or a LoRA adapter,
 // and its values must be well formed.
 func (s ModelSpec) CheckForm() error {
@@ -69,6 +81,8 @@ func (s ModelSpec) checkKind() error {
 
 func (s ModelSpec) checkEngine() error {
 	switch {
+	case !slices.Contains([]string{"", KindChat, KindCompletion, KindEmbedding, KindReranking}, s.Kind):
+		return fmt.Errorf("expected the kind chat, completion, embedding or reranking, got %q", s.Kind)
 	case s.Source != "" && len(s.Command) > 0 && !strings.HasPrefix(s.Command[0], "-"):
 		return fmt.Errorf("expected only flags in the command of a model with a source, got %q: leave out the source to give a whole command", s.Command[0])
 	case s.SourcePath != "" && (s.Source == "" || !strings.HasPrefix(s.SourcePath, "/")):

@@ -13,7 +13,6 @@ import (
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/cli/cmdenv"
-	"github.com/gpupool/gpupool/internal/cli/format"
 )
 
 func (a *app) modelAdd() *cobra.Command {
@@ -50,13 +49,14 @@ of a command.`,
 			return finishModelSpec(&spec)
 		},
 		RunE: a.WithClient(func(ctx context.Context, api *client.Client, _ []string) error {
+			defer a.endHold()
 			if err := a.resolveSource(ctx, api, &spec, cmp.Or(from, flags.hubAdapter())); err != nil {
 				return err
 			}
 			return a.addModel(ctx, api, spec, flags.wait)
 		}),
 	}
-	flags.register(c.Flags())
+	flags.register(c)
 	return c
 }
 
@@ -79,6 +79,7 @@ func (a *app) addModel(ctx context.Context, api *client.Client, s apitype.ModelS
 		fmt.Fprintf(&notes, "note: it stays restricted to %s; models set --unset for opens it to all tenants\n", strings.Join(s.Tenants, ", "))
 	}
 	m, err := api.PutModel(ctx, s)
+	a.endHold()
 	if err != nil {
 		return err
 	}
@@ -93,8 +94,12 @@ func (a *app) addModel(ctx context.Context, api *client.Client, s apitype.ModelS
 	if api.Here() { // The client uses the Unix socket, but OpenAI clients need an HTTP address.
 		address = cmp.Or(host.URL, cmdenv.DefaultServer)
 	}
-	return a.reportModel(ctx, api, m, wait, fmt.Sprintf("model %s is served at %s/v1, with a token of gpupool as the API key",
-		m.ID, strings.TrimSuffix(address, "/")))
+	lines := append([]string{fmt.Sprintf("model %s is served at %s/v1, with a token of gpupool as the API key", m.ID, strings.TrimSuffix(address, "/"))},
+		launchLines(m)...)
+	if m.Kind == apitype.KindChat {
+		lines = append(lines, "Try it: gpupool models chat "+shellWord(m.ID))
+	}
+	return a.reportModel(ctx, api, m, wait, lines...)
 }
 
 // warnDropped names the settings that a replaced model has lost.
@@ -120,7 +125,7 @@ func (a *app) warnAbout(m apitype.Model) {
 }
 
 // reportModel prints a model that was added or changed. With wait, it loads the model first.
-func (a *app) reportModel(ctx context.Context, api *client.Client, m apitype.Model, wait bool, headline string) (err error) {
+func (a *app) reportModel(ctx context.Context, api *client.Client, m apitype.Model, wait bool, lines ...string) (err error) {
 	if !wait {
 		defer a.warnAbout(m)
 	} else {
@@ -133,15 +138,30 @@ func (a *app) reportModel(ctx context.Context, api *client.Client, m apitype.Mod
 		}
 	}
 	return a.Print(m, func(w io.Writer, _ bool) {
-		fmt.Fprintln(w, headline)
+		fmt.Fprintln(w, strings.Join(lines, "\n"))
 		if text := revisionText(m); text != "" {
 			a.PrintErrln("note:", text)
 		}
-		if m.RunsAs != "" {
-			fmt.Fprintf(w, "Its engine runs as %s.\n", m.RunsAs)
-		}
-		for _, line := range fitLines(m.Fit) {
-			fmt.Fprintln(w, strings.Join(format.Wrap(line, a.TableWidth()), "\n"))
-		}
 	})
+}
+
+// launchLines says in short how a model's engines will run. models show has the rest.
+func launchLines(m apitype.Model) (lines []string) {
+	if m.RunsAs != "" {
+		lines = append(lines, "Its engine runs as "+m.RunsAs+".")
+	}
+	if m.Fit == nil {
+		return lines
+	}
+	brief := *m.Fit
+	brief.Summary = cmp.Or(brief.Brief, brief.Summary)
+	return append(lines, fitLines(&brief)...)
+}
+
+// changeLines is launchLines after a change that has made a new revision.
+func changeLines(before, m apitype.Model, headline ...string) []string {
+	if m.History != nil && latestRevision(m).Number == latestRevision(before).Number {
+		return headline
+	}
+	return append(headline, launchLines(m)...)
 }

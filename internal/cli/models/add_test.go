@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
 	"github.com/gpupool/gpupool/client/apitype"
@@ -18,8 +19,9 @@ import (
 func parseModelLine(t *testing.T, line string) (*pflag.FlagSet, apitype.ModelSpec, error) {
 	t.Helper()
 	var flags modelFlags
-	set := pflag.NewFlagSet("", pflag.ContinueOnError)
-	flags.register(set)
+	c := &cobra.Command{}
+	flags.register(c)
+	set := c.Flags()
 	if err := set.Parse(strings.Fields(line)); err != nil {
 		t.Fatal(err)
 	}

@@ -10,7 +10,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/spf13/pflag"
+	"github.com/spf13/cobra"
 
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/cli/cmdenv"
@@ -27,11 +27,21 @@ type modelFlags struct {
 	wait                bool
 }
 
-func (m *modelFlags) register(f *pflag.FlagSet) {
-	s := &m.spec
+func (m *modelFlags) register(c *cobra.Command) {
+	s, f := &m.spec, c.Flags()
+	c.Annotations = map[string]string{
+		cmdenv.MainFlags: "wait alias gpus fp8 ttl pinned for env",
+		cmdenv.FlagGroups: `Engine: engine kind user dir secret health stop-command
+Container and placement: image volume network pool node-selector
+LoRA adapters: base adapter
+Replicas and SLOs: copies parallel unloads first-token next-token
+Timeouts: start-timeout wait-timeout stall-timeout
+Requests and the model list: param preset strip upstream-name context-length unlisted`,
+	}
 	f.SetInterspersed(true)
 	f.BoolVar(&m.wait, "wait", false, "load the model now, and show its output until it is ready")
 	f.StringVar(&s.Engine, "engine", "", strings.Join(engine.Supported(), ", ")+", or command for any other (default: detected from the command)")
+	f.StringVar(&s.Kind, "kind", "", "what it must answer: chat, completion, embedding or reranking (default: what it answered before)")
 	f.StringVar(&s.GPUs, "gpus", "", "reserve at least: 1, 2, 1/7, 20GiB, 3g.40gb (default: sized from the model's files)")
 	f.BoolVar(&s.FP8, "fp8", false, "quantise the weights to FP8 as they load (vLLM and SGLang); it changes outputs")
 	f.StringVar(&s.Base, "base", "", "for a LoRA adapter: the model whose engines load it")

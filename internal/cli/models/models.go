@@ -21,10 +21,15 @@ import (
 )
 
 // app holds the commands of this package.
-type app struct{ *cmdenv.Env }
+type app struct {
+	*cmdenv.Env
+	releaseDownload func() // see holdDownload
+}
 
 // Commands returns gpupool models.
-func Commands(env *cmdenv.Env) []*cobra.Command { return []*cobra.Command{(&app{env}).modelsCmd()} }
+func Commands(env *cmdenv.Env) []*cobra.Command {
+	return []*cobra.Command{(&app{Env: env}).modelsCmd()}
+}
 
 func (a *app) modelsCmd() *cobra.Command {
 	c := &cobra.Command{
@@ -61,7 +66,8 @@ unless -o wide is given, which also keeps the columns that a narrow terminal dro
 				}
 				showWarmUp(w, list.Data)
 				showGPUMemory(w, a.TableWidth(), list.GPUs)
-				showNeeds(w, list.Needs)
+				pools, _ := api.Pools(ctx) // An inference key may not list them, and then gets no advice.
+				showNeeds(w, list.Needs, pools)
 				for _, warning := range list.Warnings {
 					a.PrintErrln("warning:", warning)
 				}
@@ -73,7 +79,7 @@ unless -o wide is given, which also keeps the columns that a narrow terminal dro
 	ls.Aliases = []string{"ls"}
 	ls.Short = "List models"
 	ls.Long = ""
-	c.AddCommand(&ls, a.modelAdd(), a.modelSet(), a.modelImport(), a.modelShow(), a.modelUsage(), a.modelRequests(),
+	c.AddCommand(&ls, a.modelAdd(), a.modelChat(), a.modelFiles(), a.modelSet(), a.modelImport(), a.modelShow(), a.modelUsage(), a.modelRequests(),
 		a.modelHistory(), a.modelUndo(), a.modelRestart(), a.modelExport(), a.modelLoad(), a.modelUnload(), a.modelLogs(), a.modelRemove())
 	return c
 }
@@ -176,6 +182,9 @@ func showModel(w io.Writer, m apitype.Model, _ bool) {
 	rows := [][]string{{"Model", m.ID}, {"State", stateOf(m)}, {"Requests", fmt.Sprintf("%d running, %d waiting", m.Running, m.Waiting)}}
 	if reason := reasonOf(m); reason != "" {
 		rows = append(rows, []string{"Reason", reason})
+	}
+	if m.Kind != "" {
+		rows = append(rows, []string{"Kind", m.Kind})
 	}
 	if len(m.Aliases) > 0 {
 		rows = append(rows, []string{"Aliases", strings.Join(m.Aliases, ", ")})

@@ -8,8 +8,9 @@ import (
 	"github.com/gpupool/gpupool/client/apitype"
 )
 
-// showNeeds says how many GPUs the models need and hold, and what more would buy.
-func showNeeds(w io.Writer, all []apitype.ModelNeed) {
+// showNeeds says how many GPUs the models need and hold, and what more would buy. It advises a guarantee only where jobs
+// hold GPUs that the models could get.
+func showNeeds(w io.Writer, all []apitype.ModelNeed, pools []apitype.Pool) {
 	rounded := func(gpus float64) float64 { return math.Round(100*gpus) / 100 }
 	for _, n := range all {
 		title := "GPUs"
@@ -25,8 +26,12 @@ func showNeeds(w io.Writer, all []apitype.ModelNeed) {
 			fmt.Fprintf(w, " With %g more, about %.0f %% of requests would be good instead of %.0f %%.", more, 100*n.GoodIfNeeded, 100*n.GoodAsHeld)
 		}
 		fmt.Fprintln(w)
-		if rounded(n.Needed-n.Held) > 0 {
-			fmt.Fprintf(w, "If jobs hold those GPUs, an admin can keep them for models: gpupool quota set models --guarantee %.0f\n", math.Ceil(n.Needed))
+		for _, p := range pools {
+			guarantee := min(math.Ceil(n.Needed), float64(p.GPUs-p.Unusable))
+			jobsHoldGPUs := rounded(p.HeldGPUs-n.Held) > 0
+			if p.Name == n.Pool && jobsHoldGPUs && rounded(min(n.Needed, guarantee)-n.Held) > 0 {
+				fmt.Fprintf(w, "If jobs hold those GPUs, an admin can keep them for models: gpupool quota set models --guarantee %.0f\n", guarantee)
+			}
 		}
 	}
 }

@@ -1,9 +1,11 @@
 package models
 
 import (
+	"cmp"
 	"errors"
 	"io/fs"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 
@@ -24,6 +26,9 @@ func expandOllamaName(args []string, dash int) ([]string, int, error) {
 	if m.Weights == "" {
 		return args, dash, err
 	}
+	if m.Weights, err = m.LinkShards(shardLinksDir()); err != nil {
+		return args, dash, err
+	}
 	expanded := []string{args[0], m.Weights}
 	if m.Projector != "" {
 		expanded = append(expanded, "--mmproj", m.Projector)
@@ -33,4 +38,12 @@ func expandOllamaName(args []string, dash int) ([]string, int, error) {
 	}
 	_, err = modelfile.Read(m.Weights, "", nil)
 	return slices.Concat(expanded, args[dash:]), 2, err
+}
+
+// shardLinksDir holds the links to Ollama's split models. Root's engines may run as a user who cannot read root's home.
+func shardLinksDir() string {
+	if os.Getenv("XDG_DATA_HOME") == "" && os.Geteuid() == 0 {
+		return filepath.Join(filepath.Dir(sharedCache), "ollama")
+	}
+	return filepath.Join(cmp.Or(os.Getenv("XDG_DATA_HOME"), filepath.Join(os.Getenv("HOME"), ".local", "share")), "gpupool-ollama")
 }

@@ -1,58 +1,79 @@
 package models
 
 import (
-	"cmp"
 	"context"
 	"fmt"
-	"os"
-	"path/filepath"
-	"strings"
+	"slices"
 
 	"github.com/spf13/cobra"
 
 	"github.com/gpupool/gpupool/client"
-	"github.com/gpupool/gpupool/client/apitype"
-	"github.com/gpupool/gpupool/internal/models/engine"
-	"github.com/gpupool/gpupool/internal/models/hub"
+	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 )
 
 func (a *app) modelRemove() *cobra.Command {
-	return a.RemoveNamed("model", "NAME", "Remove a model; its running requests finish", func(api *client.Client, ctx context.Context, name string) error {
-		m, _ := api.Model(ctx, name) // DeleteModel reports any error that matters.
-		err := api.DeleteModel(ctx, name)
-		if err == nil && m.Spec != nil {
-			fmt.Fprint(a.Err, remainingFiles(*m.Spec))
+	var withFiles, yes bool
+	c := a.RemoveNamed("model", "NAME", "Remove a model; its running requests finish", func(api *client.Client, ctx context.Context, name string) error {
+		if yes && !withFiles {
+			return cmdenv.Usagef("--yes confirms --files: give both, or neither")
 		}
-		return err
-	})
-}
-
-// remainingFiles returns a note with the location of a model's files, and their size if this user can read them. In the
-// Hugging Face cache, the size covers all revisions and quantisations.
-func remainingFiles(s apitype.ModelSpec) string {
-	kind, _ := engine.Find(cmp.Or(s.Engine, engine.Detect(s.Command))) // An unknown engine yields an empty source below.
-	source := cmp.Or(s.Adapter, kind.Options(s.Command, s.Env).Source)
-	if source == "" {
-		return ""
-	}
-	// path is a glob pattern. The first shard of a split GGUF file stands for all of them.
-	path := strings.Replace(source, "-00001-of-", "-*-of-", 1)
-	if repo, _, _ := strings.Cut(source, "/snapshots/"); strings.Contains(repo, "/models--") {
-		path = repo // a path in the Hugging Face cache: …/models--OWNER--NAME/snapshots/…
-	} else if id, _, _ := strings.Cut(source, ":"); !filepath.IsAbs(id) {
-		path = hub.RepoDir(hub.Cache(append(os.Environ(), s.Env...)), id) // a hub ID: OWNER/NAME[:QUANTIZATION]
-	}
-	var size int64
-	for _, suffix := range []string{"", "/*", "/blobs/*"} { // a file, a model's directory, or a repository in the cache
-		files, _ := filepath.Glob(path + suffix) // A malformed pattern names no file.
-		for _, file := range files {
-			if info, err := os.Stat(file); err == nil && !info.IsDir() {
-				size += info.Size()
+		all, err := findDownloads(ctx, api)
+		if err != nil && withFiles {
+			return err
+		}
+		doomed, kept := downloadsOf(name, all)
+		if withFiles {
+			a.PrintErrf("%s", kept)
+			if err := a.confirmDeletion(ctx, doomed, yes); err != nil {
+				return err
 			}
 		}
+		if err := api.DeleteModel(ctx, name); err != nil {
+			return err
+		}
+		return a.disposeOf(ctx, api, doomed, withFiles)
+	})
+	c.Long = `Removes a model. Its files stay, unless --files is given. That deletes what gpupool downloaded for
+any of its revisions and no other model needs, and never files that you put on the disk.`
+	c.Flags().BoolVar(&withFiles, "files", false, "also delete its downloads")
+	c.Flags().BoolVarP(&yes, "yes", "y", false, "delete without asking")
+	return c
+}
+
+// downloadsOf returns the downloads that can go with a model, and a note on each of its others.
+func downloadsOf(model string, all []download) (doomed []download, kept string) {
+	for _, d := range all {
+		others := slices.DeleteFunc(slices.Clone(d.UsedBy), func(u downloadUse) bool { return u.Model == model })
+		if len(others) == len(d.UsedBy) {
+			continue
+		}
+		d.UsedBy = others
+		if why := d.whyKept(); why != "" {
+			kept += fmt.Sprintf("note: %s is kept: %s\n", d, why)
+		} else {
+			doomed = append(doomed, d)
+		}
 	}
-	if size == 0 {
-		return "note: the files of " + source + " remain where its engine ran\n"
+	return doomed, kept
+}
+
+// disposeOf deletes the downloads of a removed model, or says how to.
+func (a *app) disposeOf(ctx context.Context, api *client.Client, unused []download, deletes bool) error {
+	var bytes int64
+	var err error
+	if deletes {
+		bytes, err = deleteDownloads(ctx, api, unused)
+		a.PrintErrln("freed", formatBytes(bytes))
+		if err != nil {
+			return fmt.Errorf("the model is removed, but %w", err)
+		}
+		return nil
 	}
-	return fmt.Sprintf("note: its files remain in %s (%.2f GiB); delete them if no other model uses them\n", path, float64(size)/(1<<30))
+	for _, d := range unused {
+		bytes += d.OwnBytes
+	}
+	if unused != nil {
+		a.PrintErrf("note: its downloads remain (%s): gpupool models files --prune deletes them\n", formatBytes(bytes))
+	}
+	return nil
 }

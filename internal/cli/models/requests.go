@@ -17,39 +17,85 @@ import (
 )
 
 func (a *app) modelRequests() *cobra.Command {
-	return &cobra.Command{
+	var only requestFilter
+	c := &cobra.Command{
 		Use:   "requests",
 		Short: "Show the request log, and where each request's time went",
 		Args:  cobra.NoArgs,
 		Long: `Shows the last 100 requests of the past day. With -o csv or json it prints the whole log, which
 gpupool lab plan reads. A tenant sees only its own requests. Prompts and answers are never logged.
+Refused requests are logged with their cause, up to 60 a minute for each key.
 
 Times are in seconds. A request waits in the QUEUE, and for its engine to START or WAKE; TTFT
 includes those. PAUSED is how long its engine was swapped out during the answer.`,
 		Example: `  gpupool models requests
+  gpupool models requests --failed --model chat
   gpupool models requests -o csv >requests.csv`,
 		PersistentPreRunE: func(*cobra.Command, []string) error { // overrides the root command's check, which rejects csv
 			return a.CheckOutput("csv")
 		},
 		RunE: a.WithClient(func(ctx context.Context, api *client.Client, _ []string) error {
+			if only.model != "" {
+				m, _ := api.Model(ctx, only.model) // It may be an alias, or a name that no model has.
+				only.model = cmp.Or(m.ID, only.model)
+			}
 			if a.Flags.Output == "csv" {
-				return format.CSV(a.Out, api.ModelRequests(ctx, ""),
-					"at model tenant key key_name status verdict prompt_tokens completion_tokens queue_s start_s wake_s ttft_s paused_s total_s")
+				return format.CSV(a.Out, only.of(api.ModelRequests(ctx, "")),
+					"at model tenant key key_name status verdict prompt_tokens completion_tokens queue_s start_s wake_s ttft_s paused_s total_s cause")
 			}
 			if a.Structured() {
-				return a.printRequests(api.ModelRequests(ctx, ""))
+				return a.printRequests(only.of(api.ModelRequests(ctx, "")))
 			}
 			var last []apitype.ModelRequest
-			for r, err := range api.ModelRequests(ctx, "24h") {
+			for r, err := range only.of(api.ModelRequests(ctx, "24h")) {
 				if err != nil {
 					return err
 				}
 				last = append(last[max(len(last)-99, 0):], r)
 			}
-			showRequests(a.Out, a.TableWidth(), last)
+			if only.failed {
+				showFailures(a.Out, last)
+			} else {
+				showRequests(a.Out, a.TableWidth(), last)
+			}
 			return nil
 		}),
 	}
+	c.Flags().BoolVar(&only.failed, "failed", false, "only requests that were refused or have failed, with their causes")
+	c.Flags().StringVar(&only.model, "model", "", "only requests for this model")
+	c.Flags().StringVar(&only.key, "key", "", "only requests with this key, by its name or ID")
+	return c
+}
+
+// requestFilter selects requests. Its zero value selects all.
+type requestFilter struct {
+	failed     bool
+	model, key string
+}
+
+func (f requestFilter) matches(r apitype.ModelRequest) bool {
+	hasFailed := r.Status != "ok" && r.Status != "left"
+	isOfModel := f.model == "" || r.Model == f.model
+	isOfKey := f.key == "" || r.Key == f.key || r.KeyName == f.key
+	return (hasFailed || !f.failed) && isOfModel && isOfKey
+}
+
+func (f requestFilter) of(all iter.Seq2[apitype.ModelRequest, error]) iter.Seq2[apitype.ModelRequest, error] {
+	return func(yield func(apitype.ModelRequest, error) bool) {
+		for r, err := range all {
+			if (err != nil || f.matches(r)) && !yield(r, err) {
+				return
+			}
+		}
+	}
+}
+
+func showFailures(w io.Writer, all []apitype.ModelRequest) {
+	var rows [][]string
+	for _, r := range all {
+		rows = append(rows, []string{r.At.Local().Format("15:04:05"), cmp.Or(r.Model, "–"), r.Tenant, cmp.Or(r.KeyName, r.Key), r.Status, cmp.Or(r.Cause, "–")})
+	}
+	format.Table(w, strings.Fields("TIME MODEL TENANT KEY STATUS CAUSE"), rows)
 }
 
 // printRequests prints a JSON or YAML list one element at a time, because the log can be larger than memory.
@@ -76,7 +122,7 @@ func (a *app) printRequests(all iter.Seq2[apitype.ModelRequest, error]) error {
 func showRequests(w io.Writer, width int, all []apitype.ModelRequest) {
 	var rows [][]string
 	for _, r := range all {
-		row := []string{r.At.Local().Format("15:04:05"), r.Model, r.Tenant, cmp.Or(r.KeyName, r.Key), r.Status, r.Verdict}
+		row := []string{r.At.Local().Format("15:04:05"), cmp.Or(r.Model, "–"), r.Tenant, cmp.Or(r.KeyName, r.Key), r.Status, r.Verdict}
 		numbers := fmt.Sprintf("%d %d %.2f %.2f %.2f %.2f %.2f %.2f",
 			r.Prompt, r.Answer, r.QueueS, r.StartS, r.WakeS, r.TTFTS, r.PausedS, r.TotalS)
 		rows = append(rows, append(row, strings.Fields(numbers)...))

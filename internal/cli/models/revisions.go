@@ -3,8 +3,10 @@ package models
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"fmt"
 	"io"
+	"path/filepath"
 	"slices"
 	"strings"
 
@@ -14,6 +16,7 @@ import (
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 	"github.com/gpupool/gpupool/internal/cli/format"
+	"github.com/gpupool/gpupool/internal/models/hub"
 )
 
 func latestRevision(m apitype.Model) (r apitype.ModelHistoryEntry) {
@@ -51,7 +54,12 @@ func showHistory(w io.Writer, all []apitype.ModelHistoryEntry, _ bool) {
 		if !r.Created.IsZero() {
 			created = r.Created.Local().Format("01-02 15:04")
 		}
-		said := slices.DeleteFunc([]string{r.Spec.Image, r.Spec.Source, r.Spec.Adapter}, func(word string) bool { return word == "" })
+		source := r.Spec.Source
+		if from, onHub := hub.ParseSource(source, nil); onHub && r.Commit != "" {
+			from.Revision = r.Commit[:min(len(r.Commit), 12)]
+			source = from.String()
+		}
+		said := slices.DeleteFunc([]string{r.Spec.Image, source, r.Spec.Adapter}, func(word string) bool { return word == "" })
 		rows = append(rows, []string{
 			fmt.Sprint(r.Number), state, created, cmp.Or(r.Cause, "–"), cmp.Or(strings.Join(r.Changed, ", "), "–"),
 			format.List(append(said, r.Spec.Command...), " ", shellWord),
@@ -71,10 +79,12 @@ func (a *app) modelUndo() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "undo NAME",
 		Args:  cobra.ExactArgs(1),
-		Short: "Return to an earlier revision of a model",
-		Long: `Rolls out an earlier revision under a new number, with its script and configuration file as they
-were. Settings that apply at once, such as aliases and --for, stay as they are. Weights are not
-kept, so they must still be there, unmodified.`,
+		Short: "Revert the last change of a model",
+		Long: `Reverts your last add or set, whatever it changed, and prints what is different now. Repeat it to go
+further back, for up to ten changes. An earlier revision is rolled out under a new number, with its
+script and configuration file as they were. Its weights must be unmodified, or come from the hub.
+
+--to selects a revision, and leaves the settings that apply at once, such as aliases and --for.`,
 		Example: "  gpupool models undo chat --wait\n  gpupool models undo chat --to 3",
 	}
 	c.RunE = a.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
@@ -86,12 +96,16 @@ kept, so they must still be there, unmodified.`,
 		if err != nil {
 			return err
 		}
-		if latestRevision(m).Number == latestRevision(before).Number {
+		changes := describeChanges(before, m)
+		switch {
+		case latestRevision(m).Number != latestRevision(before).Number:
+			return a.reportRevision(ctx, api, m, wait, changes...)
+		case changes == nil:
 			return a.reportModel(ctx, api, m, wait, "model "+m.ID+" is unchanged")
 		}
-		return a.reportRevision(ctx, api, m, wait)
+		return a.reportModel(ctx, api, m, wait, append([]string{"model " + m.ID + ": reverted its last change"}, changes...)...)
 	})
-	c.Flags().IntVar(&to, "to", 0, "number of the revision (default: the previous one that has not failed)")
+	c.Flags().IntVar(&to, "to", 0, "number of the revision (default: revert the last change)")
 	c.Flags().BoolVar(&wait, "wait", false, "load the model now, and show its output until it is ready")
 	return c
 }
@@ -116,9 +130,44 @@ and its memory is measured anew. The old engine serves until the new one answers
 	return c
 }
 
-func (a *app) reportRevision(ctx context.Context, api *client.Client, m apitype.Model, wait bool) error {
+func (a *app) reportRevision(ctx context.Context, api *client.Client, m apitype.Model, wait bool, changes ...string) error {
 	r := latestRevision(m)
-	return a.reportModel(ctx, api, m, wait, fmt.Sprintf("model %s: revision %d (%s)", m.ID, r.Number, r.Cause))
+	return a.reportModel(ctx, api, m, wait, append([]string{fmt.Sprintf("model %s: revision %d (%s)", m.ID, r.Number, r.Cause)}, changes...)...)
+}
+
+// describeChanges returns a line for each setting or file in which a model differs from what it was.
+func describeChanges(before, after apitype.Model) (lines []string) {
+	was, is := latestRevision(before), latestRevision(after)
+	for _, field := range is.Spec.Diff(was.Spec) {
+		if field != "source_path" {
+			lines = append(lines, fmt.Sprintf("  %s: %s → %s", field, fieldText(was.Spec, field), fieldText(is.Spec, field)))
+		}
+	}
+	if was.Commit != is.Commit && was.Commit != "" && is.Commit != "" {
+		lines = append(lines, fmt.Sprintf("  commit: %.12s → %.12s", was.Commit, is.Commit))
+	}
+	for _, path := range is.Changed {
+		if filepath.IsAbs(path) && is.Number != was.Number {
+			lines = append(lines, "  "+format.Printable(path)+": its earlier content")
+		}
+	}
+	return lines
+}
+
+// fieldText formats the value of a spec's field, which is named by its JSON key.
+func fieldText(spec apitype.ModelSpec, field string) string {
+	var fields map[string]json.RawMessage
+	encoded, _ := json.Marshal(spec) // It was decoded from JSON.
+	_ = json.Unmarshal(encoded, &fields)
+	var words []string
+	switch {
+	case fields[field] == nil:
+	case json.Unmarshal(fields[field], &words) != nil:
+		return format.Printable(strings.Trim(string(fields[field]), `"`))
+	case len(words) > 0:
+		return format.Printable(format.List(words, " ", shellWord))
+	}
+	return "(none)"
 }
 
 func (a *app) modelExport() *cobra.Command {

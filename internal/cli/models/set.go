@@ -32,16 +32,18 @@ If the last change failed, this one starts from the last revision that worked.
 The old engine serves until the new one answers, and stays if that fails.
 A model that does not exist yet is added.`,
 		Example: `  gpupool models set chat --parallel 16 --ttl 30m
-  gpupool models set chat --unset for,env
+  gpupool models set chat --unset for,env,max-model-len
   gpupool models set chat --wait -- --max-model-len 16384
   gpupool models set chat ./checkpoint-2000 --wait
   gpupool models set chat --wait -- vllm serve Qwen/Qwen3-14B --port '$PORT'`,
 	}
 	c.RunE = a.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
+		defer a.endHold()
 		return a.setModel(ctx, api, c, &flags, unset, args)
 	})
-	flags.register(c.Flags())
-	c.Flags().StringSliceVar(&unset, "unset", nil, "flags to return to their defaults, such as for or ttl")
+	flags.register(c)
+	c.Annotations[cmdenv.MainFlags] += " unset"
+	c.Flags().StringSliceVar(&unset, "unset", nil, "flags to return to their defaults, such as for or ttl, or to remove from the engine's command")
 	return c
 }
 
@@ -72,15 +74,17 @@ func (a *app) setModel(ctx context.Context, api *client.Client, c *cobra.Command
 	case lookupErr != nil:
 		return lookupErr
 	}
-	update, err := modelUpdate(named, before, given, unset)
+	edited, unset := withoutEngineFlags(named, before, unset)
+	update, err := modelUpdate(named, edited, given, unset)
 	if err == nil && old != nil {
-		err = a.editCommand(ctx, api, before, &update, from)
+		err = a.editCommand(ctx, api, edited, &update, from)
 	}
 	if err != nil {
 		return err
 	}
 	notes := aliasMoves(ctx, api, before.ID, given.Aliases)
 	m, err := api.UpdateModel(ctx, before.ID, update)
+	a.endHold()
 	if err != nil {
 		return err
 	}
@@ -88,7 +92,26 @@ func (a *app) setModel(ctx context.Context, api *client.Client, c *cobra.Command
 		a.PrintErrln("command:", format.List(m.Spec.Command, " ", shellWord))
 	}
 	a.PrintErrf("%s%s", notes, carryOverNote(before, m, given.Command, update.Fields))
-	return a.reportModel(ctx, api, m, flags.wait, changeHeadline(before, m))
+	return a.reportModel(ctx, api, m, flags.wait, changeLines(before, m, changeHeadline(before, m))...)
+}
+
+// engineFlags stands in --unset for the flags that withoutEngineFlags has removed. No flag can have this name.
+const engineFlags = "\x00"
+
+// withoutEngineFlags removes the flags that --unset names from a model's command, and returns the other names. Where
+// models set has a flag of the same name, the engine's is meant only if the name has its dashes.
+func withoutEngineFlags(own *pflag.FlagSet, m apitype.Model, unset []string) (_ apitype.Model, rest []string) {
+	if m.Definition == nil {
+		return m, unset
+	}
+	m.Definition = new(*m.Definition)
+	for _, name := range unset {
+		if command, found := kindOf(m).WithoutFlag(m.Definition.Command, name); found && own.Lookup(name) == nil {
+			m.Definition.Command, name = command, engineFlags
+		}
+		rest = append(rest, name)
+	}
+	return m, rest
 }
 
 // aliasMoves returns a note for each alias that another model has now.
@@ -127,14 +150,17 @@ func modelUpdate(flags *pflag.FlagSet, before apitype.Model, given apitype.Model
 		return flags.Lookup(name) != nil && name != "wait" && name != "unset" && name != "help"
 	}
 	for _, name := range unset {
-		name = strings.TrimLeft(name, "-")
-		if !isSetting(name) {
-			return u, cmdenv.Usagef("--unset: expected the name of a flag of models set, such as for or ttl, got %q", name)
+		if name == engineFlags {
+			u.Fields = append(u.Fields, "command")
+			continue
+		}
+		if name = strings.TrimLeft(name, "-"); !isSetting(name) {
+			return u, cmdenv.Usagef("--unset: expected the name of a flag of models set, such as for or ttl, or of one that you gave its engine, got %q", name)
 		}
 		u.Fields = append(u.Fields, modelField(name))
 	}
 	old := *cmp.Or(before.Definition, before.Spec, &apitype.ModelSpec{})
-	if old, err = u.Apply(old); err != nil { // This clears the fields of --unset.
+	if old, err = u.Apply(old); err != nil { // This clears the fields of --unset. editCommand fills in the command.
 		return u, err
 	}
 	if flags.Changed("user") && given.User != before.RunsAs { // Paths from the first user's shell would run that user's programs.

@@ -1,6 +1,7 @@
 package models
 
 import (
+	"errors"
 	"strings"
 	"testing"
 
@@ -39,7 +40,7 @@ func TestAnotherUserGetsNoPathsOfTheFirst(t *testing.T) {
 
 func TestReplacedCommandCanBePasted(t *testing.T) {
 	var out strings.Builder
-	a := &app{&cmdenv.Env{Err: &out}}
+	a := &app{Env: &cmdenv.Env{Err: &out}}
 	before := apitype.Model{Spec: &apitype.ModelSpec{Command: []string{"vllm", "serve", "/my models/a", "--port", "$PORT"}}}
 	given := apitype.ModelSpec{Command: []string{"/b"}}
 	api, err := client.New(client.SocketPrefix+t.TempDir()+"/absent", "", client.WithRetry(0))
@@ -50,4 +51,22 @@ func TestReplacedCommandCanBePasted(t *testing.T) {
 	err = a.setSource(t.Context(), api, *before.Spec, &apitype.ModelUpdate{Spec: given}, source{path: "/b"})
 	unittest.Equal(t, "unreachable", cmdenv.IsUnreachable(err), true)
 	unittest.Equal(t, "output", out.String(), "replaces: vllm serve '/my models/a' --port '$PORT'\n")
+}
+
+func TestUnsetTakesEngineFlags(t *testing.T) {
+	const command = "llama-server -m /m.gguf -c 1024 --parallel 2 --jinja"
+	for unset, want := range map[string]string{
+		"ctx-size":   "llama-server -m /m.gguf --parallel 2 --jinja",
+		"--parallel": "llama-server -m /m.gguf -c 1024 --jinja",
+		"parallel":   command, // It is a flag of models set.
+		"jinja,c":    "llama-server -m /m.gguf --parallel 2",
+	} {
+		flags, given, _ := parseModelLine(t, "m")
+		before := apitype.Model{Definition: &apitype.ModelSpec{Engine: "llama.cpp", Command: strings.Fields(command)}}
+		edited, rest := withoutEngineFlags(flags, before, strings.Split(unset, ","))
+		update, err := modelUpdate(flags, edited, given, rest)
+		unittest.Equal(t, unset, errors.Join(err, (&app{}).editCommand(t.Context(), nil, edited, &update, source{})), nil)
+		after, _ := update.Apply(*before.Definition)
+		unittest.Equal(t, unset, strings.Join(after.Command, " "), want)
+	}
 }

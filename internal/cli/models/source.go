@@ -164,6 +164,9 @@ func (a *app) useFiles(spec *apitype.ModelSpec, job prepare.Job, from source, so
 	if err != nil {
 		return err
 	}
+	if unused := unusedProjector(files); unused != "" && !slices.ContainsFunc(spec.Command, func(word string) bool { return strings.Contains(word, "mmproj") }) {
+		a.PrintErrf("note: %s may belong to another model, so it is not used; for images, add -- --mmproj %[1]s\n", shellWord(unused))
+	}
 	if withWeights(&job.Spec, from.replaces, files) {
 		*spec = job.Spec
 		a.PrintErrln("command:", format.List(spec.Command, " ", shellWord))
@@ -235,11 +238,34 @@ func (a *app) download(ctx context.Context, api *client.Client, host apitype.Mod
 		if err != nil {
 			return nil, err
 		}
+		a.holdDownload(cache, from.ID)
 		if missing > 0 {
 			a.PrintErrf("downloading %s (%.2f GiB) to %s\n", from.ID, float64(missing)/(1<<30), cache)
 		}
 		return a.ByteProgress(from.ID, max(missing, 1)), nil
 	})
+}
+
+// holdDownload keeps models files --prune away from a download until the server knows the model that uses it.
+func (a *app) holdDownload(cache, id string) {
+	a.endHold()
+	a.releaseDownload = hub.Hold(cache, id)
+}
+
+func (a *app) endHold() {
+	if a.releaseDownload != nil {
+		a.releaseDownload()
+		a.releaseDownload = nil
+	}
+}
+
+// unusedProjector returns a vision encoder that lies beside a GGUF model which has none, or "".
+func unusedProjector(files modelfile.Info) string {
+	if files.Format != modelfile.GGUF || files.Projector != "" || files.Task != modelfile.Generate {
+		return ""
+	}
+	found, _ := filepath.Glob(filepath.Join(filepath.Dir(files.Path), "mmproj*.gguf")) // A malformed pattern names no file.
+	return cmp.Or(found...)
 }
 
 // largestHostGPUs returns the size of the largest host of a pool, or of all pools if none is named.

@@ -6,7 +6,6 @@ import (
 	"crypto/sha256"
 	"encoding/json"
 	"fmt"
-	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -20,6 +19,10 @@ type Model struct {
 
 	// History lacks the definition of the latest revision; see Revisions. It is nil in a change that is being checked.
 	History History `json:"history,omitempty"`
+
+	// Changes lists what Undo can revert, oldest first. Returns is TakenFrom of the one that is being reverted.
+	Changes []Change            `json:"changes"`
+	Returns []apitype.ModelSpec `json:"-"`
 
 	Created    time.Time `json:"created"`
 	SealedKey  []byte    `json:"sealed_key,omitempty"` // the encrypted API key of its engines, which outlive the server
@@ -73,15 +76,14 @@ func (def *Model) Updated(u apitype.ModelUpdate) (next Model, err error) {
 // ReleaseAliases returns the models as they are once def has taken its aliases from them, and those that this changes.
 // Only an update moves an alias: a model that is added with one is more likely a mistake.
 func ReleaseAliases(all []Model, def Model, cause string) (after, changed []Model) {
-	if cause != CauseSet || len(def.Aliases) == 0 {
+	if isUpdate := cause == CauseSet || strings.HasPrefix(cause, CauseUndo); !isUpdate || len(def.Aliases) == 0 {
 		return all, nil
 	}
 	after = slices.Clone(all)
 	taken := func(alias string) bool { return slices.Contains(def.Aliases, alias) }
 	for i := range after {
 		if x := &after[i]; x.Name != def.Name && !x.FromConfig && slices.ContainsFunc(x.Aliases, taken) {
-			x.Aliases, x.Presets, x.Raw = slices.DeleteFunc(slices.Clone(x.Aliases), taken), maps.Clone(x.Presets), nil
-			maps.DeleteFunc(x.Presets, func(alias string, _ map[string]any) bool { return taken(alias) })
+			x.ModelSpec, x.Raw = withAliases(x.ModelSpec, slices.DeleteFunc(slices.Clone(x.Aliases), taken)), nil
 			changed = append(changed, *x)
 		}
 	}

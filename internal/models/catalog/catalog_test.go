@@ -26,3 +26,13 @@ func TestFailedRevisionLeavesTheOldOneWithTheNewLiveFields(t *testing.T) {
 	unittest.Equal(t, "decoding", err, nil)
 	unittest.Equal(t, "served", m.Served().ModelSpec, candidate("1h", "good").ModelSpec)
 }
+
+func TestUndoOfARecordWithoutChanges(t *testing.T) {
+	m, err := Decode([]byte(`{"name":"m","command":["b"],"files":"2","history":[
+{"number":1,"state":"proven","definition":{"name":"m","command":["a"]}},
+{"number":2,"state":"proven","cause":"set","definition":{"name":"m","command":["b"]}},
+{"number":3,"state":"proven","cause":"restart"}]}`))
+	unittest.Equal(t, "decoding", err, nil)
+	m, number, err := m.Undo()
+	unittest.Equal(t, "undo", []any{m.Command, number, err}, []any{[]string{"a"}, 1, nil})
+}

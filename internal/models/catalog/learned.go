@@ -37,6 +37,7 @@ func (l Learned) Merge(next Learned) Learned {
 	l.CannotSleep = cmp.Or(l.CannotSleep, next.CannotSleep)
 	l.CannotRestOnDisk = cmp.Or(l.CannotRestOnDisk, next.CannotRestOnDisk)
 	l.CopyOnceFailure = cmp.Or(l.CopyOnceFailure, next.CopyOnceFailure)
+	l.Route, l.ContextTokens = cmp.Or(next.Route, l.Route), cmp.Or(next.ContextTokens, l.ContextTokens)
 	l.MaxKVMiB = next.MaxKVMiB
 	l.OOMDeviceMiB = max(l.OOMDeviceMiB, next.OOMDeviceMiB)
 	if next.OOMDeviceMiB > 0 { // The model moves to a larger GPU, where the KV cache needs no cap.

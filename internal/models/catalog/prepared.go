@@ -7,6 +7,7 @@ import (
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/engine"
+	"github.com/gpupool/gpupool/internal/models/hub"
 	"github.com/gpupool/gpupool/internal/models/modelfile"
 )
 
@@ -80,4 +81,18 @@ func (def *Model) SetPrepared(now work.Time, p *Prepared) {
 	before := *def
 	def.Prepared = p
 	*def, _ = Revise(now, &before, *def, CausePrepared)
+}
+
+// HubSource returns the definition's source with the commit that was downloaded as its revision. It is zero unless the
+// source is on the hub and has been downloaded.
+func (def *Definition) HubSource() hub.Source {
+	from, onHub := hub.ParseSource(def.Source, def.Env)
+	if !onHub || !def.IsPrepared() {
+		return hub.Source{}
+	}
+	at, _ := hub.Locate(def.Prepared.Files.Path)
+	if from.Revision = cmp.Or(def.Prepared.Commit, at.Commit); from.Revision == "" {
+		return hub.Source{}
+	}
+	return from
 }

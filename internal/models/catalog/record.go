@@ -2,6 +2,7 @@ package catalog
 
 import (
 	"encoding/json"
+	"slices"
 
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/models/revision"
@@ -22,6 +23,14 @@ func Decode(raw json.RawMessage) (def Model, err error) {
 			return def, err
 		}
 	}
+	if def.Changes == nil {
+		def.Changes = changesOf(def.History)
+	}
+	for _, c := range def.Changes {
+		if c.Dropped != nil {
+			c.Dropped.ModelSpec.User = c.Dropped.UserName
+		}
+	}
 	def.Raw = raw
 	return def, nil
 }
@@ -34,9 +43,20 @@ func Encode(def Model) ([]byte, error) {
 		d := &def.History[i].Definition
 		d.UserName = d.ModelSpec.User
 	}
+	def.Changes = append([]Change{}, def.Changes...) // Only earlier releases have none.
+	for i, c := range def.Changes {
+		if c.Dropped != nil {
+			def.Changes[i].Dropped = new(*c.Dropped)
+			def.Changes[i].Dropped.UserName = c.Dropped.ModelSpec.User
+		}
+	}
 	def.Key = "" // Only the encrypted key is stored.
 	b, err := json.Marshal(def)
 	const maxBytes = 256 << 10 // The whole record is written with each measurement, so long scripts get a shorter history.
+	for len(b) > maxBytes && slices.ContainsFunc(def.Changes, func(c Change) bool { return c.Dropped != nil }) {
+		def.Changes = def.Changes[1:]
+		b, err = json.Marshal(def)
+	}
 	for n := len(def.History); n > 1 && len(b) > maxBytes; n-- {
 		def.History = def.History.DropOldest()
 		b, err = json.Marshal(def)

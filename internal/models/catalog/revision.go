@@ -34,7 +34,7 @@ func IsRevised(field string) bool { return !slices.Contains(liveFields, field) }
 
 // AffectsProgram reports whether a field decides what runs as the model's user, rather than where.
 func AffectsProgram(field string) bool {
-	return IsRevised(field) && !slices.Contains([]string{"gpus", "pool", "parallel", "upstream_name"}, field)
+	return IsRevised(field) && !slices.Contains([]string{"gpus", "pool", "parallel", "upstream_name", "kind"}, field)
 }
 
 // History lists a model's revisions.
@@ -131,6 +131,7 @@ func Revise(now work.Time, old *Model, candidate Model, cause string) (next Mode
 		next.AdoptFiles(candidate.Definition)
 		next.Prepared = candidate.Prepared
 	}
+	next.keepDropped(h)
 	return next, isNew
 }
 

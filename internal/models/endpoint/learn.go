@@ -1,11 +1,13 @@
 package endpoint
 
 import (
+	"cmp"
+
 	"github.com/gpupool/gpupool/internal/models/cost"
 	"github.com/gpupool/gpupool/internal/models/schedule"
 )
 
-// LearnedMemory holds the memory figures that were learned from a model's engines, for each GPU. Zero means unknown.
+// LearnedMemory holds what was learned from a model's engines. Memory figures are for each GPU. Zero means unknown.
 type LearnedMemory struct {
 	MeasuredMiB    int64 `json:"measured_mib,omitempty"`  // in use while awake, without the KV cache that gpupool set
 	MinKVMiB       int64 `json:"min_kv_mib,omitempty"`    // the engine refused to start with a smaller KV cache
@@ -17,6 +19,9 @@ type LearnedMemory struct {
 
 	CannotRestOnDisk string `json:"cannot_rest_on_disk,omitempty"` // see protocol.Status
 	CopyOnceFailure  string `json:"copy_once_failure,omitempty"`   // likewise
+
+	Route         string `json:"route,omitempty"`          // see protocol.ProbeResult
+	ContextTokens int    `json:"context_tokens,omitempty"` // likewise
 }
 
 // publishLearnedMemory passes the scheduler's current memory figures for a model to Model.OnMemoryLearned.
@@ -35,6 +40,10 @@ func (l *workerLink) publishLearnedMemory(ev schedule.EngineObserved) {
 	if status := statusOf(l.report, ev.EngineName); status.Launch == m.Launch { // The engine may be of an earlier revision.
 		learned.CannotSleep = status.CannotSleep
 		learned.CannotRestOnDisk, learned.CopyOnceFailure = status.CannotRestOnDisk, status.CopyOnceFailure
+		learned.Route, learned.ContextTokens = status.Probed.Route, status.Probed.ContextTokens
+		if !m.Unproven && m.AnsweredRoute == "" { // No probe has told, so its clients' route stands in.
+			learned.Route = cmp.Or(learned.Route, l.e.answers[m.Name].route)
+		}
 	}
 
 	// The device counts as too small only once the scheduler has tried every remedy, such as a smaller KV cache.

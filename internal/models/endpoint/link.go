@@ -103,7 +103,7 @@ func (l *workerLink) newSlot(name string) *engineSlot {
 	s := &engineSlot{adapters: map[string]*loadedAdapter{}}
 	if m := l.e.modelOf(name); l.canRun(m) {
 		s.Engine, s.upstreamName = m.engineSpec(), m.UpstreamName
-		s.Probe.Route = l.e.answers[m.Name].route
+		s.Probe.Inference = m.firstProbe(l.e.answers[m.Name].route)
 		// If the secrets cannot be read, none are sent, and the worker refuses to start the engine.
 		if values, err := m.SecretEnv(); err == nil && len(values) > 0 {
 			s.SealedSecrets = protocol.Seal(l.report.PublicKey, values)

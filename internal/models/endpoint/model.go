@@ -40,6 +40,11 @@ type Model struct {
 	Previous *Model // while this revision is on trial, the last one that worked
 	Unproven bool   // this revision has never answered
 	Texts    []engine.Text
+	Download protocol.Download
+
+	AnsweredRoute string // on which this revision has answered, or ""
+	ListedKind    string // as said, as learned or else as guessed; see apitype.Model
+	ListedContext int    // likewise
 
 	EngineAPIKey string
 	NoSleep      bool // see protocol.Engine
@@ -215,6 +220,21 @@ func (m *Model) schedulerModel() schedule.Model {
 // Identity returns a key for comparing the secrets and Unix user of two models of a class.
 func (m *Model) Identity() string { return fmt.Sprint(m.Secrets, m.RunAs) }
 
+// firstProbe returns what a new engine of the model is asked. clientRoute is where clients were last answered, or "".
+func (m *Model) firstProbe(clientRoute string) engine.Inference {
+	q := engine.Inference{Model: m.UpstreamName, Route: clientRoute}
+	switch {
+	case m.Kind != "":
+		q.Route, q.Required = engine.RouteOf(m.Kind), true
+	case m.Previous != nil:
+		q.Route = cmp.Or(engine.RouteOf(m.Previous.Kind), m.Previous.AnsweredRoute, clientRoute)
+		q.Required = q.Route != ""
+	case m.ListedKind == apitype.KindReranking:
+		q.Route = engine.RouteOf(m.ListedKind)
+	}
+	return q
+}
+
 // SecretEnv returns the present values of the model's secrets.
 func (m *Model) SecretEnv() ([]string, error) {
 	if m.ReadSecrets == nil {
@@ -245,6 +265,7 @@ func (m *Model) engineSpec() protocol.Engine {
 		NoSleep:      m.NoSleep,
 		NoDisk:       m.NoDisk,
 		Texts:        m.Texts,
+		Download:     m.Download,
 		Probe:        protocol.Probe{Inference: engine.Inference{Model: m.UpstreamName}, Unproven: m.Unproven, OnTrial: m.Previous != nil},
 
 		CopyOnceFailure: m.CopyOnceFailure,

@@ -68,8 +68,8 @@ func (e *Endpoint) reportStallTimes() {
 
 	for _, link := range e.workers { // map order is irrelevant: the iterations are independent
 		for name, slot := range link.slots { // map order is irrelevant: the engines are independent
-			if m := e.modelOf(name); m != nil {
-				slot.StallTimeout = m.engineSpec().StallTimeout
+			if m := e.modelOf(name); m != nil && slot.followTimeouts(m) {
+				e.dirty[link] = true
 			}
 
 			switch {
@@ -95,4 +95,13 @@ func (e *Endpoint) reportStallTimes() {
 			}
 		}
 	}
+}
+
+// followTimeouts gives a running engine its model's present timeouts, and reports whether they have changed. The start
+// timeout also bounds a wake from disk.
+func (s *engineSlot) followTimeouts(m *Model) (changed bool) {
+	t, _ := m.Timeouts() // The server has checked them.
+	changed = s.StartTimeout != t.Start || s.StallTimeout != t.Stall
+	s.StartTimeout, s.StallTimeout = t.Start, t.Stall
+	return changed
 }

@@ -100,11 +100,20 @@ func (k Kind) FlagsNamedIn(args []string, text string) (named []string) {
 
 // WithFlags is MergeFlags for a whole command. The options of a launcher or of docker run are not the engine's.
 func (k Kind) WithFlags(command, given []string) ([]string, error) {
+	start, err := k.flagsStart(command)
+	if err != nil {
+		return nil, err
+	}
+	return slices.Concat(command[:start], k.MergeFlags(command[start:], given)), nil
+}
+
+// flagsStart returns where the engine's own arguments begin in a whole command.
+func (k Kind) flagsStart(command []string) (int, error) {
 	start, c := 1, FindContainer(command)
 	call, _ := ScriptCall(command)
 	if call != "" || len(command) == 0 || IsScript(command) ||
 		c != nil && (c.Image == "" || IsScript(slices.Concat(c.run.last("--entrypoint"), c.args))) {
-		return nil, errors.New("its engine's flags are inside a script: edit that and run gpupool models restart, or give the whole command")
+		return 0, errors.New("its engine's flags are inside a script: edit that and run gpupool models restart, or give the whole command")
 	}
 	if c != nil {
 		start = len(command) - len(c.args)
@@ -113,7 +122,7 @@ func (k Kind) WithFlags(command, given []string) ([]string, error) {
 	if first(command[start:]) == "serve" {
 		start++
 	}
-	return slices.Concat(command[:start], k.MergeFlags(command[start:], given)), nil
+	return start, nil
 }
 
 // dockerRunLine returns the container of a command that is itself a docker run line, and the index of its image.
@@ -156,4 +165,31 @@ func (k Kind) WithContainerWeights(command []string, path string, volumeOf func(
 		run = append(run, "-v", mount(path))
 	}
 	return slices.Concat(run, []string{c.Image}, args)
+}
+
+// WithoutFlag removes an option, with its values, from a command or a list of flags. name may lack its dashes. It reports
+// whether there was one.
+func (k Kind) WithoutFlag(command []string, name string) (_ []string, found bool) {
+	start := 0
+	if len(command) > 0 && !isOption(command[0]) {
+		var err error
+		if start, err = k.flagsStart(command); err != nil {
+			return command, false
+		}
+	}
+	bare := strings.TrimLeft(name, "-")
+	isNamed := func(word string) bool {
+		return isOption(word) && (k.optionName(word) == k.optionName("--"+bare) || k.optionName(word) == k.optionName("-"+bare))
+	}
+	model := k.Options(append([]string{k.Program, "serve"}, command[start:]...), nil).Source
+	kept, dropsValues := slices.Clone(command[:start]), false
+	for _, word := range command[start:] {
+		switch {
+		case isNamed(word):
+			found, dropsValues = true, !strings.Contains(word, "=")
+		case isOption(word) || word == model || !dropsValues:
+			kept, dropsValues = append(kept, word), false
+		}
+	}
+	return kept, found
 }

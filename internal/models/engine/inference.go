@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"net/http"
 	"slices"
 )
@@ -12,8 +13,11 @@ import (
 const chatRoute, completionRoute = "/v1/chat/completions", "/v1/completions"
 
 // ProbeRoutes lists the routes for which TryInference has a request.
-func ProbeRoutes() []string {
-	return []string{chatRoute, completionRoute, "/v1/embeddings", "/v1/rerank"}
+func ProbeRoutes() (routes []string) {
+	for _, pair := range kindRoutes() {
+		routes = append(routes, pair[1])
+	}
+	return routes
 }
 
 // IsFault reports whether a status blames the engine. 501 only says that it lacks a route.
@@ -27,12 +31,18 @@ type Inference struct {
 	// else, because its failure at a request that it was not written for would mean nothing.
 	Route string `json:"route,omitempty"`
 	Model string `json:"model,omitempty"` // "" is the first that the engine lists
+
+	// Required says that an answer on another route will not do. Workers of 0.7.0 and earlier ignore it.
+	Required bool `json:"required,omitempty"`
 }
 
-// TryInference returns the engine's answer, or its fault. It returns neither if the engine refuses the request, is busy
-// or is slow. name is the model's, for an engine that lists none.
-func (k Kind) TryInference(ctx context.Context, c *Client, q Inference, name string) (_ *Answer, fault error) {
-	routes := slices.DeleteFunc(ProbeRoutes(), func(route string) bool { return !k.IsKnown() && route != q.Route })
+// TryInference returns the engine's answer with its route, or its fault. It returns neither if the engine refuses a request
+// that is not required, is busy or is slow. name is the model's, for an engine that lists none.
+func (k Kind) TryInference(ctx context.Context, c *Client, q Inference, name string) (_ *Answer, route string, fault error) {
+	routes := slices.DeleteFunc(ProbeRoutes(), func(route string) bool { return route != q.Route && (q.Required || !k.IsKnown()) })
+	if i := slices.Index(routes, q.Route); i > 0 && q.Route != completionRoute { // A reranker may embed too.
+		routes = slices.Insert(slices.Delete(routes, i, i+1), 0, q.Route)
+	}
 	if len(routes) > 0 && q.Model == "" {
 		q.Model = cmp.Or(first(c.models(ctx)), name)
 	}
@@ -41,20 +51,42 @@ func (k Kind) TryInference(ctx context.Context, c *Client, q Inference, name str
 		status, responded := errors.AsType[*StatusError](err)
 		switch {
 		case ctx.Err() != nil:
-			return nil, nil //nolint:nilerr // A timeout proves nothing.
+			return nil, "", nil //nolint:nilerr // A timeout proves nothing.
 		case err == nil && fault != nil && route == completionRoute && q.Route == chatRoute:
-			return nil, fault // It generates text but cannot chat, as with a broken template.
+			return nil, "", fault // It generates text but cannot chat, as with a broken template.
 		case err == nil:
 			var a Answer
 			_ = json.Unmarshal(body, &a) // Only its usage matters, which it need not have.
-			return &a, nil
+			return &a, k.bestRoute(ctx, c, q, route), nil
 		case !responded:
-			return nil, cmp.Or(fault, err)
+			return nil, "", cmp.Or(fault, err)
+		case q.Required && k.refusesRoute(status.Status):
+			return nil, "", fmt.Errorf("it is no %s model; if that is intended, repeat the change with --kind and its new kind "+
+				"(chat, completion, embedding or reranking): %w", ModelKindOf(route), err)
 		case IsFault(status.Status) && status.Status != http.StatusServiceUnavailable:
 			fault = cmp.Or(fault, err) // llama.cpp answers so for a task that its model lacks, so the others are tried.
 		}
 	}
-	return nil, fault
+	return nil, "", fault
+}
+
+// bestRoute returns the route that tells a model's kind, given one that has answered. Every chat model completes too.
+func (k Kind) bestRoute(ctx context.Context, c *Client, q Inference, answered string) string {
+	if q.Required && answered == completionRoute && k.IsKnown() {
+		if _, err := c.do(ctx, http.MethodPost, chatRoute, smallestRequest(chatRoute, q.Model)); err == nil {
+			return chatRoute
+		}
+	}
+	return answered
+}
+
+// refusesRoute reports whether the status of a probe shows that the engine does not serve its route. An unknown program
+// may merely dislike the request.
+func (k Kind) refusesRoute(status int) bool {
+	if k.IsKnown() {
+		return status != http.StatusServiceUnavailable && status != http.StatusTooManyRequests
+	}
+	return status == http.StatusMethodNotAllowed || status == http.StatusNotImplemented || status == http.StatusNotFound
 }
 
 func smallestRequest(route, model string) []byte {

@@ -4,8 +4,10 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"slices"
+	"strings"
 	"testing"
 
+	"github.com/gpupool/gpupool/internal/models/modelfile"
 	"github.com/gpupool/gpupool/internal/site/unittest"
 )
 
@@ -26,8 +28,42 @@ func TestTryInference(t *testing.T) {
 		s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			w.WriteHeader(c.statuses[slices.Index(ProbeRoutes(), r.URL.Path)])
 		}))
-		answer, fault := c.kind.TryInference(t.Context(), &Client{BaseURL: s.URL}, Inference{c.route, "m"}, "")
+		answer, _, fault := c.kind.TryInference(t.Context(), &Client{BaseURL: s.URL}, Inference{Route: c.route, Model: "m"}, "")
 		unittest.Equal(t, what, []bool{answer != nil, fault != nil}, []bool{c.answers, c.fails})
 		s.Close()
+	}
+}
+
+func TestRequiredRoute(t *testing.T) {
+	for what, c := range map[string]struct {
+		kind        Kind
+		route       string
+		statuses    [4]int // of ProbeRoutes
+		want, fault string
+	}{
+		"no chat template":      {vLLM(), chatRoute, [4]int{400, 200}, "", "no chat model; if that is intended, repeat the change with --kind"},
+		"an embedder":           {llamaCPP(), chatRoute, [4]int{500, 500, 200}, "", "no chat model"},
+		"no longer an embedder": {llamaCPP(), "/v1/embeddings", [4]int{200, 200, 501}, "", "no embedding model"},
+		"busy":                  {vLLM(), chatRoute, [4]int{503}, "", ""},
+		"it has learnt to chat": {vLLM(), completionRoute, [4]int{200, 200}, chatRoute, ""},
+		"a picky program":       {anyCommand(), chatRoute, [4]int{422}, "", ""},
+	} {
+		s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			w.WriteHeader(c.statuses[slices.Index(ProbeRoutes(), r.URL.Path)])
+		}))
+		_, route, fault := c.kind.TryInference(t.Context(), &Client{BaseURL: s.URL}, Inference{Route: c.route, Model: "m", Required: true}, "")
+		unittest.Equal(t, what, route, c.want)
+		unittest.Contains(t, what, fault, c.fault)
+		s.Close()
+	}
+}
+
+func TestGuessModelKind(t *testing.T) {
+	for command, want := range map[string]string{
+		"vllm serve /m": "chat", "vllm serve /m --runner pooling": "embedding", "llama-server -m /m --embeddings": "embedding",
+		"llama-server -m /m --reranking": "reranking", "./app": "",
+	} {
+		kind, _ := Find(Detect(strings.Fields(command)))
+		unittest.Equal(t, command, kind.GuessModelKind(strings.Fields(command), nil, modelfile.Info{Path: "/m"}), want)
 	}
 }

@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	"github.com/gpupool/gpupool/internal/lazyregexp"
+	"github.com/gpupool/gpupool/internal/site/program"
 )
 
 var (
@@ -24,6 +25,10 @@ var (
 // text of /proc/driver/nvidia/version, or "" without NVIDIA's driver. What it cannot tell is left to the first start.
 func (k Kind) Preflight(ctx context.Context, command, env []string, driver string) error {
 	_, command = ScriptCall(command)
+	if k.Name == "vllm" && !slices.Contains([]string{"", "0"}, program.Getenv(env, "VLLM_USE_RUST_FRONTEND")) {
+		return errors.New("vLLM's Rust frontend refuses the --middleware that protects the engine from other users: " +
+			"unset VLLM_USE_RUST_FRONTEND, or give -e VLLM_USE_RUST_FRONTEND=0")
+	}
 	var cuda13 bool
 	if c := FindContainer(command); c != nil && c.Image != "" && filepath.Base(c.CLI[c.clientAt]) == "docker" {
 		imageEnv, err := c.preflight(ctx, k, env, driver != "")

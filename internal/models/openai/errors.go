@@ -22,6 +22,9 @@ type Error struct {
 	Code       string
 	Message    string
 	RetryAfter time.Duration // when a retry may succeed; 0 if waiting does not help
+
+	fromEngine bool
+	cause      string // see logCause
 }
 
 func (e *Error) Error() string { return e.Message }
@@ -154,7 +157,7 @@ func parseEngineError(status int, body []byte) *Error {
 	}
 	message := cmp.Or(inner.text("message"), outer.text("error"), outer.text("detail"),
 		string(bytes.TrimSpace(body)), http.StatusText(status))
-	e := &Error{Status: status, Message: message, Param: inner.text("param"), Code: inner.text("code")}
+	e := &Error{Status: status, Message: message, Param: inner.text("param"), Code: inner.text("code"), fromEngine: true}
 	errorText := strings.ToLower(inner.text("type") + " " + message)
 	if strings.Contains(errorText, "context size has been exceeded") {
 		// llama.cpp's shared context overflowed; this request itself may be short.

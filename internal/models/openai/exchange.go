@@ -180,6 +180,9 @@ func (x *exchange) forward(ctx context.Context, e endpoint.Engine) error {
 		return errors.Join(errEngineLost, err)
 	}
 	defer resp.Body.Close()
+	if mistake := x.mistakeIn(resp); mistake != nil {
+		return mistake
+	}
 	if engine.IsFault(resp.StatusCode) {
 		isLoading := resp.StatusCode == http.StatusServiceUnavailable && x.model.Health == "none" // Nothing has said that it is ready.
 		if !isLoading && x.reportFailure(e, "status "+strconv.Itoa(resp.StatusCode)) && x.deliveries == 1 {

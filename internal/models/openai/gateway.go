@@ -57,6 +57,7 @@ type Gateway struct {
 	Limits   *Limits
 	Recorder UsageRecorder       // may be nil
 	Account  func(Caller, Usage) // like Recorder, but also gets the caller; may be nil
+	Refused  func(Caller, Usage) // gets the requests that count against no model; may be nil
 	Log      *slog.Logger
 
 	// FindStored returns the name of the model that a tenant knows by a name or alias, or "". It serves a follower,
@@ -85,6 +86,8 @@ func (g *Gateway) ServeInference(w http.ResponseWriter, r *http.Request, c Calle
 func (g *Gateway) ServeUpstream(w http.ResponseWriter, r *http.Request, c Caller) {
 	x := &exchange{gateway: g, r: r, caller: c}
 	if err := x.routeByPath(); err != nil {
+		x.req.model = x.modelInPath
+		x.noteRefusal(err)
 		reject(w, r, err)
 		return
 	}
@@ -127,6 +130,7 @@ func (g *Gateway) serve(w http.ResponseWriter, x *exchange) {
 	}
 	admitted, err := g.Limits.admit(c, time.Now())
 	if err != nil {
+		x.noteRefusal(err)
 		reject(w, r, err)
 		return
 	}
@@ -142,6 +146,7 @@ func (g *Gateway) serve(w http.ResponseWriter, x *exchange) {
 		g.memory.held.Add(-x.reservedBytes)
 	}()
 	if err := x.readRequest(w, admitted); err != nil {
+		x.noteRefusal(err)
 		reject(w, r, err)
 		return
 	}
@@ -150,6 +155,7 @@ func (g *Gateway) serve(w http.ResponseWriter, x *exchange) {
 		return
 	}
 	arrival, err := x.prepare()
+	recorded := false
 	if err == nil { // A request for a stored response waits for one replica, and would block a lane.
 		arrival.Backlog, err = admitted.enter(x.model.Name, arrival.Unstreamed && x.worker == 0)
 	}
@@ -161,9 +167,13 @@ func (g *Gateway) serve(w http.ResponseWriter, x *exchange) {
 			err = admitted.reserveTokens(x.reservedTokens, time.Now())
 		}
 	} else if e := asError(err); x.model != nil && e.isServerFault() {
-		g.record(c, Usage{Model: x.model.Name, Tenant: c.Tenant, Began: time.Now(), Error: e.label()})
+		g.record(c, Usage{Model: x.model.Name, Tenant: c.Tenant, Began: time.Now(), Error: e.label(), Cause: e.logCause(), serverFault: true})
+		recorded = true
 	}
 	if err != nil {
+		if !recorded {
+			x.noteRefusal(err)
+		}
 		x.req.raw, x.req.json = nil, object{} // Free the body now, as the client may be slow to read the error.
 		writeError(w, r, asError(err))
 		return

@@ -44,7 +44,7 @@ func (x *exchange) relay(resp *http.Response) error {
 	case streamBegun, readable && resp.StatusCode >= http.StatusBadRequest, isDocument:
 		return x.relayDocument(resp, streamBegun)
 	case resp.StatusCode >= http.StatusBadRequest:
-		x.usage.setError(&Error{Status: resp.StatusCode})
+		x.usage.setError(&Error{Status: resp.StatusCode, fromEngine: true})
 	}
 	if !isJSON {
 		x.rename = renamer{} // The model's name is replaced only in JSON.

@@ -15,6 +15,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/schedule"
 )
@@ -158,6 +159,9 @@ func (x *exchange) prepare() (arrival schedule.RequestArrived, err error) {
 		return arrival, err
 	}
 	m := x.model
+	if isPooling(m.Kind) && generatesText(x.path) { // Its owner has said so. Any other kind may be a wrong guess.
+		return arrival, wrongKind(m, apitype.KindChat)
+	}
 	// A model that cannot start is still served by an engine that it already has, unless it is a LoRA adapter (m.Base).
 	// The ticket is created only to check for such an engine, and queues nothing.
 	if m.UnreadyReason != "" && (m.Base != "" || !x.gateway.Endpoint.NewTicket(m, schedule.RequestArrived{}).HasEngine()) {

@@ -174,7 +174,7 @@ func responseNotFound(id, owner string) *Error {
 	return &Error{
 		Status:  http.StatusNotFound,
 		Code:    "response_not_found",
-		Message: fmt.Sprintf("%s has no stored response %q", owner, truncate(id)),
+		Message: fmt.Sprintf("%s has no stored response %q: %s", owner, truncate(id), storeAdvice),
 	}
 }
 

@@ -14,6 +14,7 @@ import (
 type Usage struct {
 	Model, Tenant string
 	Error         string // the code of its failure; "" if it succeeded
+	Cause         string // of Error, in words that quote neither the request nor its engine
 	Disconnected  bool   // the client disconnected before the end
 
 	PromptTokens, OutputTokens int
@@ -41,7 +42,14 @@ type Usage struct {
 	overdue     bool // at its end; see judge
 }
 
-func (u *Usage) setError(e *Error) { u.Error, u.serverFault = e.label(), e.isServerFault() }
+func (u *Usage) setError(e *Error) {
+	u.Error, u.Cause, u.serverFault = e.label(), e.logCause(), e.isServerFault()
+}
+
+// IsMistake reports whether the request failed by its client's fault, which does not count against its model.
+func (u *Usage) IsMistake() bool {
+	return u.Error != "" && !u.Disconnected && !u.deferred && !u.Unserved()
+}
 
 // judge decides whether a request that ends now has missed its SLOs.
 func (u *Usage) judge(now time.Time, stream bool, maxTokens int) {

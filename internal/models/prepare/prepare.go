@@ -28,6 +28,7 @@ type Job struct {
 	GPUMiB   int64             // of the pool's largest GPU; 0 means unknown
 	HostGPUs int               // of the pool's largest host
 	Commit   string            // for Run: replaces the source's branch or tag, unless it is ""
+	Cache    string            `json:",omitempty"` // for Run: replaces the cache that the environment names
 }
 
 // UseImage assumes that the engine is in the model's image, whose name may say which it is.

@@ -36,6 +36,9 @@ func (j *Job) Run(ctx context.Context) (files modelfile.Info, err error) {
 // fetch returns the path of the source, and sets Commit. A commit that it has fetched before needs no hub.
 func (j *Job) fetch(ctx context.Context) (string, error) {
 	env := os.Environ()
+	if j.Cache != "" {
+		env = append(env, "HF_HUB_CACHE="+j.Cache)
+	}
 	from, onHub := hub.ParseSource(j.Spec.Source, env)
 	if !onHub || j.Spec.SourcePath != "" {
 		return cmp.Or(j.Spec.SourcePath, j.Spec.Source), nil
@@ -44,7 +47,7 @@ func (j *Job) fetch(ctx context.Context) (string, error) {
 	// The weights alone prove nothing, because the tokenizer may be missing. A ref is written after all files.
 	refs := filepath.Join(hub.RepoDir(hub.Cache(env), from.ID), "refs")
 	if _, err := os.ReadFile(filepath.Join(refs, j.Commit)); err == nil {
-		if path := modelfile.Cached(from, hub.Cache(env)); path != "" {
+		if path := modelfile.Cached(from, hub.Cache(env)); path != "" && !modelfile.IsIncomplete(path) {
 			return path, nil
 		}
 	}

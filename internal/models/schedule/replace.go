@@ -49,7 +49,7 @@ func (e *engine) replacementReason(next *engine) Reason {
 		return because(Moved, "its worker is being emptied")
 	}
 	if e.outdated() {
-		return because(Changed, "revision %.8s takes over from %.8s", next.model.Launch, e.model.Launch)
+		return because(Changed, "its latest revision takes over")
 	}
 	if e.awayFromHome() {
 		return because(Moved, "the sleeping engines of all %d models fit only in another layout", len(e.model.class.models))

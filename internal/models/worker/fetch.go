@@ -46,7 +46,7 @@ func Fetch(args []string) int {
 		_, err = job.Run(context.Background())
 	}
 	if err != nil {
-		fmt.Fprintln(os.Stderr, "Error: cannot download the model to this node:", err)
+		fmt.Fprintln(os.Stderr, "Error: cannot download the missing files of the model:", err)
 		return 2
 	}
 	return Launch(args)

@@ -22,6 +22,8 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/fsutil"
 	"github.com/gpupool/gpupool/internal/models/engine"
+	"github.com/gpupool/gpupool/internal/models/modelfile"
+	"github.com/gpupool/gpupool/internal/models/prepare"
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 	"github.com/gpupool/gpupool/internal/site/people"
 	"github.com/gpupool/gpupool/internal/site/proc"
@@ -111,6 +113,9 @@ func (w *worker) launch(e protocol.Engine, setup engine.Setup) (*process, error)
 		p.dir = cmp.Or(e.Dir, dir)
 	}
 	env = slices.Concat(env, expand(e.Env, "PORT", strconv.Itoa(port)), deviceEnv(e.Placement), []string{"PORT=" + strconv.Itoa(port)})
+	if d := e.Download; d.Path != "" && modelfile.IsIncomplete(d.Path) { // See withFetch.
+		env = append(env, prepare.JobVariable+"="+d.Job)
+	}
 	p.command = engine.Command{Args: e.Command, Env: env, Dir: filepath.Join(dir, "files")}
 	p.output = &output{log: w.o.Log, model: e.ReplicaName}
 

@@ -125,7 +125,7 @@ func (w *worker) resumeAndAwaitReady(r *replica) {
 	var abilities engine.Abilities
 	var weightsMiB int64
 	var answer engine.Answer
-	var answered bool
+	var probed protocol.ProbeResult
 	needsAnswer := w.maySleep(e)
 	w.begin(r, operation{
 		to: schedule.Awake, timeout: cmp.Or(e.StartTimeout, schedule.DefaultStartTimeout) - r.attempt.elapsedBeforeSuspend,
@@ -153,11 +153,11 @@ func (w *worker) resumeAndAwaitReady(r *replica) {
 					p.output.note("the engine gave no completion, embedding or score, so its wakes cannot be checked")
 				}
 			}
-			answered, err = p.prove(ctx, e, !answer.IsZero())
+			probed, err = p.prove(ctx, e, !answer.IsZero())
 			return err
 		},
 		done: func() {
-			r.Probed = protocol.ProbeResult{Answered: answered}
+			r.Probed = probed
 			w.recordStart(r, answer)
 			r.Took += r.attempt.elapsedBeforeSuspend
 			r.Port = p.servingPort()

@@ -100,6 +100,7 @@ var matrix = map[string]struct {
 	"undo-model":     {at("/v1/models/none/undo"), "", 403, 403, 403, 403, 404, 404},
 	"restart-model":  {at("/v1/models/none/restart"), "", 403, 403, 403, 403, 404, 404},
 	"export-models":  {at("/v1/model-export"), "", 403, 403, 403, 403, 200, 200},
+	"model-files":    {at("/v1/model-files"), "", 403, 403, 403, 403, 200, 200},
 	"model-requests": {at("/v1/model-requests"), "", 200, 200, 200, 200, 200, 200},
 	"model-activity": {at("/v1/model-activity"), "", 200, 200, 200, 200, 200, 200},
 

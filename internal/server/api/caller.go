@@ -10,6 +10,7 @@ import (
 
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/models/openai"
 	"github.com/gpupool/gpupool/internal/server/auth"
 	"github.com/gpupool/gpupool/internal/server/loop/query"
 )
@@ -94,6 +95,9 @@ type authenticator struct {
 // authenticate identifies the caller and applies its rate limits, if the path requires authentication.
 func (a *authenticator) authenticate(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if openai.ExplainBaseURL(w, r) { // It comes first, because such a client's key is not where it is expected.
+			return
+		}
 		if !requiresAuth(r.URL.Path) {
 			next.ServeHTTP(w, r)
 			return

@@ -18,9 +18,10 @@ func (s *modelAPI) modelOperationRoutes(g group) {
 		route:   "POST /v1/models/{model}/update",
 		summary: "Change some fields of a model and keep the others",
 	}, s.updateModel)
-	register(g, op{id: "undo-model", route: "POST /v1/models/{model}/undo", summary: "Return to an earlier revision of a model"}, s.undoModel)
+	register(g, op{id: "undo-model", route: "POST /v1/models/{model}/undo", summary: "Revert a model's last change, or return to a revision"}, s.undoModel)
 	register(g, op{id: "restart-model", route: "POST /v1/models/{model}/restart", summary: "Replace a model's engines, successor first"}, s.restartModel)
 	register(g, op{id: "export-models", route: "GET /v1/model-export", summary: "Export the models' definitions, without secrets' values"}, s.exportModels)
+	register(g, op{id: "model-files", route: "GET /v1/model-files", summary: "List the downloaded files that each revision uses"}, s.modelFiles)
 	register(g, op{
 		id:          "load-model",
 		route:       "POST /v1/models/{model}/load",
@@ -106,7 +107,7 @@ func (s *modelAPI) modelLogs(ctx context.Context, in *struct {
 
 func (s *modelAPI) undoModel(ctx context.Context, in *struct {
 	ModelPath
-	To int `query:"to" minimum:"0" doc:"Number of the revision; default: the previous one that has not failed"`
+	To int `query:"to" minimum:"0" doc:"Number of the revision; default: revert the last change, also of a setting that applies at once"`
 }) (*response[apitype.Model], error) {
 	return s.reviseModel(ctx, &in.ModelPath, func(name string, allow func(apitype.ModelSpec) error) error {
 		return s.Models.Undo(ctx, name, in.To, callerFrom(ctx).User, allow)
@@ -139,4 +140,12 @@ func (s *modelAPI) exportModels(ctx context.Context, _ *struct{}) (*response[api
 		return nil, work.Forbiddenf("the models' definitions are for operators of all tenants: ask an admin")
 	}
 	return respond(s.Models.Export(ctx), nil)
+}
+
+func (s *modelAPI) modelFiles(ctx context.Context, _ *struct{}) (*response[apitype.ModelFileUses], error) {
+	if !callerFrom(ctx).seesAllTenants() {
+		return nil, work.Forbiddenf("the models' files are for operators of all tenants: ask an admin")
+	}
+	uses, err := s.Models.FileUses(ctx)
+	return respond(apitype.ModelFileUses{Items: uses}, err)
 }

@@ -166,6 +166,7 @@ func withAliases(models []apitype.Model) []apitype.Model {
 					OwnedBy:       m.OwnedBy,
 					AliasOf:       m.ID,
 					Base:          m.Base,
+					Kind:          m.Kind,
 					State:         m.State,
 					Reason:        m.Reason,
 					ContextLength: m.ContextLength,

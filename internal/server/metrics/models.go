@@ -28,7 +28,8 @@ func (m *Metrics) newModels() *modelMetrics {
 	interTokenBuckets := []float64{0.005, 0.01, 0.02, 0.03, 0.05, 0.1, 0.2, 0.5, 1, 2.5, 5, 10, 30}
 	return &modelMetrics{
 		names: labelLimiter{limit: m.opts.MaxTenants},
-		requests: m.counter("gpupool_model_requests_total", "Model requests by result: ok, failed, or left (the client disconnected).",
+		requests: m.counter("gpupool_model_requests_total",
+			"Model requests by result: ok, failed, invalid (the client's mistake), or left (the client disconnected).",
 			"model", "tenant", "result"),
 		sloVerdicts: m.counter("gpupool_model_good_requests_total",
 			"Requests by verdict: good (answered in full within the SLOs) or bad (late, refused, cut, or abandoned late).",
@@ -70,6 +71,8 @@ func (m *Metrics) RecordUsage(u openai.Usage) {
 	switch {
 	case u.Disconnected:
 		result = "left"
+	case u.IsMistake():
+		result = "invalid"
 	case u.Error != "":
 		result = "failed"
 	}

@@ -19,6 +19,7 @@ import (
 const (
 	maxRecent      = 10_000 // requests in memory
 	recentPerModel = 50     // in an Activity
+	maxRefusals    = 60     // that are logged for one key in a minute, so that a runaway script cannot flush the log
 )
 
 // OpenLog opens the request log of a data directory. It takes at most 256 MiB, and then drops its oldest file.
@@ -43,6 +44,9 @@ type History struct {
 	ledger      ledger
 	file        string // where the ledger is saved
 	sampledAt   time.Time
+
+	refusals      map[string]int // by key
+	refusalsSince time.Time
 }
 
 // New returns an empty history. The request log may be nil.
@@ -62,22 +66,7 @@ func New(requests *audit.Log, sample Sampler) *History {
 // Add records a request that has just ended. base is the model whose engines serve it.
 func (h *History) Add(c openai.Caller, u openai.Usage, base string) {
 	now := time.Now()
-	r := apitype.ModelRequest{
-		ID:      c.RequestID,
-		At:      u.Began.UTC().Truncate(time.Millisecond),
-		Model:   u.Model,
-		Tenant:  u.Tenant,
-		Key:     c.Key,
-		KeyName: c.KeyName,
-		Status:  cmp.Or(u.Error, "ok"),
-		Prompt:  u.PromptTokens,
-		Answer:  u.OutputTokens,
-		TTFTS:   seconds(u.TTFT),
-		TotalS:  seconds(now.Sub(u.Began)),
-	}
-	if u.Disconnected {
-		r.Status = "left"
-	}
+	r := entryOf(c, u, now)
 
 	h.mu.Lock()
 	day := h.ledger.today(now)
@@ -102,6 +91,43 @@ func (h *History) Add(c openai.Caller, u openai.Usage, base string) {
 		r.ID = "" // It would shorten the history that fits into the log.
 		h.requests.Add(r)
 	}
+}
+
+// AddRefusal logs a request that was turned away before it was queued.
+func (h *History) AddRefusal(c openai.Caller, u openai.Usage) {
+	now := time.Now()
+	h.mu.Lock()
+	if now.Sub(h.refusalsSince) >= time.Minute {
+		h.refusals, h.refusalsSince = map[string]int{}, now
+	}
+	h.refusals[c.Key]++
+	isLogged := h.refusals[c.Key] <= maxRefusals
+	h.mu.Unlock()
+	if isLogged && h.requests != nil {
+		c.RequestID = "" // See Add.
+		h.requests.Add(entryOf(c, u, now))
+	}
+}
+
+func entryOf(c openai.Caller, u openai.Usage, now time.Time) apitype.ModelRequest {
+	r := apitype.ModelRequest{
+		ID:      c.RequestID,
+		At:      u.Began.UTC().Truncate(time.Millisecond),
+		Model:   u.Model,
+		Tenant:  u.Tenant,
+		Key:     c.Key,
+		KeyName: c.KeyName,
+		Status:  cmp.Or(u.Error, "ok"),
+		Cause:   u.Cause,
+		Prompt:  u.PromptTokens,
+		Answer:  u.OutputTokens,
+		TTFTS:   seconds(u.TTFT),
+		TotalS:  seconds(now.Sub(u.Began)),
+	}
+	if u.Disconnected {
+		r.Status, r.Cause = "left", ""
+	}
+	return r
 }
 
 // seconds truncates to tenths of a millisecond, which keeps the log's lines short.

@@ -5,12 +5,14 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
+	"fmt"
 	"slices"
 	"strconv"
 
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/catalog"
+	"github.com/gpupool/gpupool/internal/models/modelfile"
 )
 
 // Put adds a model, or replaces its definition. caller is nil unless it is a user of this machine.
@@ -97,26 +99,42 @@ func (s *Serving) checkActsAs(user, caller *work.User) (err error) {
 	return err
 }
 
-// Undo makes an earlier revision the latest; see revision.History.Undo. allow may refuse its definition.
+// Undo reverts the last change of a model or, given a number, makes that revision the latest. allow may refuse its
+// definition.
 func (s *Serving) Undo(ctx context.Context, name string, number int, caller *work.User, allow func(apitype.ModelSpec) error) error {
-	return s.change(ctx, name, catalog.CauseUndo, func(old *catalog.Model) (catalog.Model, error) {
+	if number == 0 {
+		return s.change(ctx, name, catalog.CauseUndo, func(old *catalog.Model) (catalog.Model, error) {
+			def, number, err := old.Undo()
+			if err != nil || number == 0 {
+				return def, err
+			}
+			return s.restore(ctx, old, def, number, caller, allow)
+		})
+	}
+	return s.change(ctx, name, catalog.CauseUndo+strconv.Itoa(number), func(old *catalog.Model) (catalog.Model, error) {
 		target, err := old.History.Undo(number)
 		if err != nil {
 			return *old, err
 		}
-		def, number := old.At(target), target.Latest().Number
-		if err := cmp.Or(allow(def.ModelSpec), s.checkActsAs(def.User, caller)); err != nil {
-			return def, err
-		}
-		isServed := number == old.Served().History.Latest().Number
-		if err := checkRestorable(ctx, def.Captured, isServed, s.endpoint.WorkerIgnoringTexts(name)); err != nil {
-			return def, work.Conflictf("model %s cannot return to revision %d: %s", name, number, err)
-		}
-		if def.Revision != "" && def.Base == "" {
-			def.Revision = rand.Text()
-		}
-		return s.admit(ctx, old, def, catalog.CauseUndo+strconv.Itoa(number))
+		return s.restore(ctx, old, old.At(target), number, caller, allow)
 	})
+}
+
+// restore admits def, which has the definition of an earlier revision.
+func (s *Serving) restore(ctx context.Context, old *catalog.Model, def catalog.Model, number int, caller *work.User,
+	allow func(apitype.ModelSpec) error,
+) (catalog.Model, error) {
+	if err := cmp.Or(allow(def.ModelSpec), s.checkActsAs(def.User, caller)); err != nil {
+		return def, err
+	}
+	isServed := number == old.Served().History.Latest().Number
+	if err := checkRestorable(ctx, s.withoutDownloads(def.Definition), isServed, s.endpoint.WorkerIgnoringTexts(def.Name)); err != nil {
+		return def, work.Conflictf("model %s cannot return to revision %d: %s", def.Name, number, err)
+	}
+	if def.Revision != "" && def.Base == "" {
+		def.Revision = rand.Text()
+	}
+	return s.admit(ctx, old, def, catalog.CauseUndo+strconv.Itoa(number))
 }
 
 // Restart replaces a model's engines. It reads the model's files again, and forgets what was learned about it.
@@ -142,6 +160,9 @@ func (s *Serving) derive(ctx context.Context, def *catalog.Model) error {
 		defer cancel()
 		p, err := s.preparer.prepare(ctx, *def, func(string) {})
 		if err != nil {
+			if d := s.downloadOf(def.Definition); d.Path == def.SourcePath && modelfile.IsIncomplete(d.Path) {
+				err = fmt.Errorf("%w; its files are gone, and gpupool models load downloads them again", err)
+			}
 			return invalidModel(def.Name, err)
 		}
 		def.Prepared = p
@@ -189,6 +210,9 @@ func (s *Serving) change(ctx context.Context, name, cause string, next func(old 
 		if err != nil {
 			return err
 		}
+		if cause != catalog.CauseUndo { // An undo has consumed a change instead.
+			def.NoteChange(old, s.store.all())
+		}
 		if upToDate, err := s.compareAndSave(ctx, old, def, cause); upToDate {
 			s.syncEndpoint()
 			return err
@@ -213,7 +237,7 @@ func (s *Serving) compareAndSave(ctx context.Context, old *catalog.Model, def ca
 	}
 	s.reread.Delete(def.Name) // Let onDownloaded read the files of the new version again.
 	// The model that gains an alias is saved first, so that the alias always names one.
-	for _, x := range append([]catalog.Model{def}, released...) {
+	for _, x := range slices.Concat(catalog.ReturnAliases(all, def), []catalog.Model{def}, released) {
 		if err := s.store.save(ctx, x); err != nil {
 			return true, err
 		}

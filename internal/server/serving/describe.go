@@ -116,6 +116,9 @@ func (rs *resolver) resolve(def catalog.Model, base *resolvedModel) (resolved *r
 		Template: rs.templateDigest(),
 	})
 
+	if rs.runsDirectlyOnServerHost(resolved.Class) {
+		resolved.Download = rs.downloadOf(given.Definition)
+	}
 	resolved.files.err = modelfile.ErrNotLocal
 	switch {
 	case given.LacksCommand():
@@ -145,6 +148,9 @@ func (rs *resolver) loadFileMetadata(rm, base *resolvedModel) {
 		_, q.Env = base.kind.Unwrap(base.Command, q.Env)
 		f.Files, f.err = q.Run(context.Background(), rs.Machine.Executable)
 		isAdapter := rm != base
+		if f.fatalErr() != nil && !isAdapter && rm.Download.Path != "" && modelfile.IsIncomplete(rm.Download.Path) {
+			return fileMetadata{Files: inspect.Files{Info: rm.stored.Prepared.Files}} // Its next start downloads them again.
+		}
 		if f.fatalErr() != nil && (rs.Remote || !isAdapter && engine.IsScriptOrContainer(base.Command)) {
 			f.err = modelfile.ErrNotLocal // They may be on the nodes' own disks or in the image, or the script may fetch them.
 		}
@@ -164,6 +170,7 @@ func (rs *resolver) loadFileMetadata(rm, base *resolvedModel) {
 func (rs *resolver) sizeForPool(rm resolvedModel, base *resolvedModel, lora engine.LoRA) *resolvedModel {
 	if base != nil { // An adapter has no engines of its own to size.
 		rm.Class = base.Class
+		rm.ListedKind, rm.ListedContext = base.ListedKind, cmp.Or(rm.ContextLength, base.ListedContext)
 		rs.resolveFallback(&rm, base)
 		rm.Finalize()
 		return &rm
@@ -203,6 +210,7 @@ func (rs *resolver) sizeForPool(rm resolvedModel, base *resolvedModel, lora engi
 		rm.Family = catalog.Digest(shared.LaunchID(), rm.Parallel, rm.Memory.DeclaredShare, rm.Memory.DeclaredLimitMiB, rm.Texts)
 		rm.Weights = rm.files.Path
 	}
+	rm.describeKind()
 	rm.Finalize()
 	return &rm
 }

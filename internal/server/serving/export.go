@@ -32,6 +32,9 @@ func (s *Serving) Export(ctx context.Context) apitype.ModelExport {
 		}
 		spec := def.Said()
 		spec.SourcePath = ""
+		if from := def.HubSource(); from.ID != "" { // Its branch may have moved since.
+			spec.Source = from.String()
+		}
 		if def.User != nil && def.Base == "" { // It may run as the user who added it.
 			spec.User = cmp.Or(spec.User, def.User.Name)
 		}

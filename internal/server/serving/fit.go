@@ -173,6 +173,7 @@ func (s *Serving) fit(rm *resolvedModel, all []*resolvedModel) *apitype.ModelFit
 	}()
 	if rm.hasNoGPU() {
 		fit.Summary = "It runs without a GPU, and waits for none. Give --gpus to change that."
+		fit.Brief = fit.Summary
 		return fit
 	}
 
@@ -186,8 +187,8 @@ func (s *Serving) fit(rm *resolvedModel, all []*resolvedModel) *apitype.ModelFit
 	if dev.sliceMiB == 0 || // no suitable GPU is known
 		size.AwakeMiB == 0 ||
 		rm.Memory.BaseMiB() == 0 && rm.Memory.UserGPUMemoryFraction == 0 { // no file, measurement or flag gives its size
-		fit.Summary = "Its size is not known yet. It is measured at its first start, for which only pinned models stay on its GPU." +
-			learnedText(rm.learnedMemory)
+		fit.Brief = "Its size is not known yet. It is measured at its first start, for which only pinned models stay on its GPU."
+		fit.Summary = fit.Brief + learnedText(rm.learnedMemory)
 		return fit
 	}
 
@@ -203,6 +204,7 @@ func (s *Serving) fit(rm *resolvedModel, all []*resolvedModel) *apitype.ModelFit
 		fit.Summary = fmt.Sprintf("Awake it takes %s of %d GPUs (%s): on average %s of each", gib(n*size.AwakeMiB), n, dev.name, gib(size.AwakeMiB))
 	}
 	fit.Summary += rm.kvText(fit.KVMiB, size.AwakeMiB) + "."
+	fit.Brief = fit.Summary
 	if rm.Memory.HasResizableKVCache() {
 		fit.Summary += " That is on a crowded GPU: its KV cache also takes memory that no other model wants."
 	}

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -13,7 +14,9 @@ import (
 	"github.com/gpupool/gpupool/internal/models/catalog"
 	"github.com/gpupool/gpupool/internal/models/endpoint"
 	"github.com/gpupool/gpupool/internal/models/engine"
+	"github.com/gpupool/gpupool/internal/models/hub"
 	"github.com/gpupool/gpupool/internal/models/inspect"
+	"github.com/gpupool/gpupool/internal/models/modelfile"
 	"github.com/gpupool/gpupool/internal/secrets"
 	"github.com/gpupool/gpupool/internal/site/people"
 )
@@ -186,6 +189,9 @@ func (rs *resolver) checkPaths(ctx context.Context, d *resolvedModel) error {
 	if err != nil {
 		return err
 	}
+	paths = slices.DeleteFunc(paths, func(path string) bool {
+		return hub.SameSnapshot(path, d.Download.Path) && modelfile.IsIncomplete(path) // Its next start downloads it again.
+	})
 	if !d.Class.AnyUser { // The worker runs as that user too.
 		paths = append(paths, rs.Machine.Executable)
 	}

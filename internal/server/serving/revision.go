@@ -21,6 +21,7 @@ func (s *Serving) Revisions(name string) (base *apitype.ModelSpec, all []apitype
 			Number: r.Number, Cause: r.Cause, State: string(r.State), Failure: r.Failure, Serving: r.Number == serving, Spec: r.Definition.Said(),
 		}
 		entry.Spec.Command = append([]string{}, entry.Spec.Command...) // It is never null in JSON.
+		entry.Commit = r.Definition.HubSource().Revision
 		if r.Created != 0 {
 			entry.Created = time.Unix(0, int64(r.Created)).UTC().Truncate(time.Second)
 		}
@@ -28,6 +29,9 @@ func (s *Serving) Revisions(name string) (base *apitype.ModelSpec, all []apitype
 			before := h[i-1].Definition
 			fields := slices.DeleteFunc(entry.Spec.Diff(before.Said()), func(field string) bool { return !catalog.IsRevised(field) || field == "source_path" })
 			entry.Changed = slices.Concat(fields, before.Stamps.ChangedIn(r.Definition.Stamps))
+			if was := all[i-1].Commit; was != "" && entry.Commit != "" && was != entry.Commit {
+				entry.Changed = append(entry.Changed, "commit")
+			}
 		}
 		all = append(all, entry)
 	}

@@ -160,7 +160,7 @@ func TestEachFieldIsLiveOrChangesTheLaunch(t *testing.T) {
 	}
 	byKind := map[reflect.Kind]string{reflect.String: `"1m"`, reflect.Slice: `["A=b"]`, reflect.Bool: "true", reflect.Int: "2", reflect.Map: `{"k":1}`}
 	// These name the model or an adapter, or reach the launch only for some engines or once they are resolved.
-	exempt := []string{"name", "source", "source_path", "base", "adapter", "user", "parallel", "upstream_name"}
+	exempt := []string{"name", "source", "source_path", "base", "adapter", "user", "parallel", "upstream_name", "kind"}
 	for f := range reflect.TypeFor[apitype.ModelSpec]().Fields() {
 		key, _, _ := strings.Cut(f.Tag.Get("json"), ",")
 		if !slices.Contains(exempt, key) {

@@ -112,7 +112,7 @@ func New(o Options) *Serving {
 		s.endpoint.Pinger = o.Pods.Pinger
 	}
 	s.Gateway = &openai.Gateway{Endpoint: s.endpoint, Limits: o.Limits, Recorder: o.Metrics, Account: s.recordRequest, Log: o.Log}
-	s.Gateway.FindStored = s.findStored
+	s.Gateway.FindStored, s.Gateway.Refused = s.findStored, s.History.AddRefusal
 	if o.UsageFile != "" {
 		s.Gateway.Dir = filepath.Dir(o.UsageFile)
 	}

@@ -44,7 +44,7 @@ func (s *Serving) Models(tenant string, includeSpec bool) []apitype.Model {
 		m.ContextLength = def.ContextLength
 		m.Usage = s.usage.forModel(def.Name, tenant)
 		if served := s.endpoint.Catalogue().Find(def.Name, ""); served != nil {
-			m.ContextLength = served.ContextLength
+			m.Kind, m.ContextLength = served.ListedKind, served.ListedContext
 			if m.State == string(schedule.Cold) {
 				m.Reason = cmp.Or(m.Reason, s.whyNoNode(served))
 			}

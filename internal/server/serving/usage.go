@@ -37,7 +37,7 @@ type tenantUsage struct {
 func (u *usage) add(c openai.Caller, x openai.Usage) {
 	delta := apitype.ModelUsage{Tenant: x.Tenant, Requests: 1, Prompt: int64(x.PromptTokens), Answer: int64(x.OutputTokens)}
 	// A client that stops an answer has not met a failure. If it was late by then, it still counts against the SLOs.
-	if x.Error != "" && !x.Disconnected {
+	if x.Error != "" && !x.Disconnected && !x.IsMistake() {
 		delta.Failed = 1
 	}
 	if x.CountsTowardSLO() {

@@ -47,12 +47,19 @@ func contentType(name string) string {
 func New(api http.Handler) http.Handler {
 	assets := sync.OnceValue(loadAssets)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if name := assetName(r.URL.Path); name != "" && assets()[name] != nil {
+		if name := assetName(r.URL.Path); name != "" && assets()[name] != nil && !isModelClient(r) {
 			assets()[name].serve(w, r)
 		} else {
 			api.ServeHTTP(w, r)
 		}
 	})
+}
+
+// isModelClient reports whether a request for /models comes from an SDK whose base URL lacks /v1, and not from a browser.
+func isModelClient(r *http.Request) bool {
+	accept := r.Header.Get("Accept")
+	isProgram := strings.Contains(accept, "json") || r.Header.Get("Authorization") != "" || r.Header.Get("X-Api-Key") != ""
+	return r.URL.Path == "/models" && isProgram && !strings.Contains(accept, "text/html")
 }
 
 // assetName returns the asset for a URL path, or "" if the path is not the UI's. The UI is a single-page application,

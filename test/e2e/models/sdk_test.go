@@ -129,3 +129,24 @@ func checkPages(ctx context.Context, t *testing.T, s *harness.Server, listed *ht
 		}
 	}
 }
+
+// Each common mistake raises the SDK's error for a bad request or a missing route, names its fix, and is logged.
+func TestClientsMistakes(t *testing.T) {
+	hosttest.Long(t)
+	engine, weights := hosttest.LanguageModel(t)
+	python := hosttest.SDKPython(t)
+	s := harness.Serve(t, "2xH100-80GB")
+	command := []string{engine, "-m", weights, "--port", "$PORT", "-np", "1", "-c", "256"}
+	s.MustRun(slices.Concat([]string{"models", "add", "chat", "--"}, command)...)
+	s.MustRun(slices.Concat([]string{"models", "add", "embedder", "--kind", "embedding", "--"}, command,
+		strings.Fields("--embeddings --pooling mean -b 64 -ub 64"))...)
+	out, err := exec.CommandContext(t.Context(), python, "../../../testdata/openai/mistakes.py", s.WaitURL(t.Context()), s.Token()).CombinedOutput()
+	t.Logf("%s", out)
+	harness.Must(t, err)
+	harness.Until(t.Context(), t, "the last mistake is logged", func() bool {
+		return strings.Contains(s.MustRun("models", "requests", "--failed", "--model", "typo"), "there is no such model")
+	})
+	if log := s.MustRun("models", "requests", "-o", "csv"); strings.Contains(log, "server_error") || strings.Contains(log, "banana") {
+		t.Errorf("a mistake counts against its model, or a prompt is logged:\n%s", log)
+	}
+}

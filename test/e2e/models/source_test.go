@@ -48,7 +48,40 @@ func TestAddFromHub(t *testing.T) {
 	expect("add chat org/m@v1", "is served", true)
 	expect("set sql --adapter org/sql", "unchanged", true)
 	expect("add other org/m@v2", "HF_HUB_OFFLINE", false)
-	expect("remove sql", "its files remain in "+hub.RepoDir(hub.Cache(s.env), "org/sql")+" (", true)
+	expect("history chat", "org/m@"+hubtest.Commit[:12], true)
+	expect("export", "source: org/m@"+hubtest.Commit, true)
+	expect("remove sql", "its downloads remain", true)
+	expect("files --prune", "nothing was changed", false)
+	expect("files --prune --yes", "to delete: org/sql@", true)
+	expect("files", "in use", true)
+	expect("add twin org/m@v1", "is served", true)
+	expect("remove twin --files --yes", "is kept: model chat uses it", true)
+	expect("remove chat --files --yes", "to delete: org/m@", true)
+	if left, _ := os.ReadDir(hub.Cache(s.env)); len(left) > 0 {
+		t.Errorf("%v is left", left)
+	}
+}
+
+// Files that a prune or the user has deleted come back with the next start.
+func TestMissingFilesAreDownloadedAgain(t *testing.T) {
+	t.Parallel()
+	s := newModelServer(t, 1, vllmTakesAll)
+	s.env = slices.Concat(s.env, hubtest.Serve(t, hubtest.Directory(t, s.writeModel("m", modelfiletest.Tiny()))),
+		[]string{"HF_HUB_OFFLINE=0", "PATH=" + filepath.Dir(s.vllm) + ":" + os.Getenv("PATH")})
+	s.mustRun("models", "add", "chat", "org/first", "--wait")
+	s.mustRun("models", "set", "chat", "org/second", "--wait")
+	s.mustRun("models", "unload", "chat")
+	if r := s.run("models", "files", "--prune", "--yes"); r.Code != 0 || !strings.Contains(r.Output(), "an undo of chat (1) downloads it again") {
+		t.Fatal(r)
+	}
+	s.mustRun("models", "undo", "chat", "--wait")
+	s.mustRun("models", "unload", "chat")
+	harness.Must(t, os.RemoveAll(hub.Cache(s.env)))
+	s.restartWith()
+	s.mustRun("models", "load", "chat")
+	if files := s.mustRun("models", "files"); !strings.Contains(files, "org/first@") || strings.Contains(files, "org/second") {
+		t.Error(files)
+	}
 }
 
 // TestConfiguredSource: the server downloads a source of its configuration, and needs no hub after a restart.

@@ -118,7 +118,7 @@ func Rewrite(command []string, dir string, env []string, launcher, path string, 
 			return text + s.text[copied:], slices.Concat(s.shell, []string{"-c", "trap '' TERM; . '" + path + "'; status=$?; wait; exit $status"}, s.args), nil
 		}
 	}
-	return "", nil, fmt.Errorf("expected a readable shell script that runs %s, as when the model was added: add the model again", program)
+	return "", nil, fmt.Errorf("expected a readable shell script that runs %s, as when the model was added: restore it, or give the new command to gpupool models set", program)
 }
 
 // Find returns the file of a command's shell script, or "", and whether Trace might find an engine in the script. It runs

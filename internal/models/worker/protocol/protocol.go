@@ -139,8 +139,15 @@ type Engine struct {
 
 	CopyOnceFailure string `json:"copy_once_failure,omitempty"` // as a worker has reported it for this model
 
-	Probe Probe         `json:"probe,omitzero"`
-	Texts []engine.Text `json:"texts,omitempty"` // its revision's script and configuration files
+	Download Download      `json:"download,omitzero"`
+	Probe    Probe         `json:"probe,omitzero"`
+	Texts    []engine.Text `json:"texts,omitempty"` // its revision's script and configuration files
+}
+
+// Download says how to get a model's files again. Workers of 0.7.0 and earlier ignore it.
+type Download struct {
+	Path string `json:"path"` // of its weights
+	Job  string `json:"job"`  // the value of prepare.JobVariable, should they be missing
 }
 
 // Probe says when a worker tries an inference on an engine.
@@ -156,6 +163,10 @@ type ProbeResult struct {
 	Round    uint64 `json:"round,omitempty"`
 	Answered bool   `json:"answered,omitempty"`
 	Failure  string `json:"failure,omitempty"`
+
+	// These are found when it starts. Workers of 0.7.0 and earlier report neither.
+	Route         string `json:"route,omitempty"` // on which it answered
+	ContextTokens int    `json:"context_tokens,omitempty"`
 }
 
 // Placement is the range of a worker's GPUs on which an engine runs. The zero value means all of them.

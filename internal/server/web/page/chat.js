@@ -25,7 +25,8 @@ export function chat(root, store, at) {
   const composer = composerFor(talk, () => { turns.scrollTop = turns.scrollHeight; });
   const settings = settingsFor(talk, composer.input);
   const poller = poll(3000, () => call('/v1/models', { headers: { 'Gpupool-View': 'manage' } }), ({ data }) => {
-    models = data.filter((model) => !model.unlisted || model.id === talk.model);
+    const mayChat = (model) => (model.kind ?? 'chat') === 'chat';
+    models = data.filter((model) => mayChat(model) && (!model.unlisted || model.id === talk.model));
     if (!models.some((model) => model.id === talk.model)) talk.model = (models.find((model) => model.state === 'awake') ?? models[0])?.id ?? '';
     redraw(settings.model, options(models.map((model) => [model.id, `${model.id} (${model.state})`])));
     if (settings.model.value !== talk.model) settings.model.value = talk.model;

@@ -1,0 +1,164 @@
+package models
+
+import (
+	"bufio"
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"strings"
+	"unicode"
+
+	"golang.org/x/term"
+)
+
+// plainText drops the control characters with which a text could command a terminal. It works on any piece of a stream.
+func plainText(text string) string {
+	return strings.Map(func(r rune) rune {
+		if unicode.IsControl(r) && r != '\n' && r != '\t' {
+			return -1
+		}
+		return r
+	}, text)
+}
+
+// chatChunk is an event of a streamed chat completion.
+type chatChunk struct {
+	Choices []struct {
+		Delta struct {
+			Content          string `json:"content"`
+			Reasoning        string `json:"reasoning"`         // vLLM
+			ReasoningContent string `json:"reasoning_content"` // llama.cpp and SGLang
+		} `json:"delta"`
+		Message      chatMessage `json:"message"` // of an engine that does not stream
+		FinishReason string      `json:"finish_reason"`
+	} `json:"choices"`
+	Error *struct {
+		Message string `json:"message"`
+	} `json:"error"`
+}
+
+// answerPrinter prints one answer as it arrives.
+type answerPrinter struct {
+	out, notes io.Writer
+	onFirst    func() // is called before anything is printed
+
+	answer   strings.Builder
+	openLine io.Writer // the stream whose last line has not ended, or nil
+}
+
+func (p *answerPrinter) print(events io.Reader) error {
+	defer p.endLine()
+	lines, finish := bufio.NewScanner(events), ""
+	for lines.Buffer(nil, 16<<20); lines.Scan(); {
+		data := bytes.TrimSpace(bytes.TrimPrefix(lines.Bytes(), []byte("data:")))
+		var chunk chatChunk
+		switch {
+		case string(data) == "[DONE]":
+			finish = cmp.Or(finish, "stop")
+		case json.Unmarshal(data, &chunk) != nil: // It is a comment or an empty line.
+		case chunk.Error != nil:
+			return errors.New(chunk.Error.Message)
+		case len(chunk.Choices) > 0:
+			choice := chunk.Choices[0]
+			text := choice.Delta.Content + choice.Message.Content
+			p.answer.WriteString(text)
+			if err := cmp.Or(p.write(p.notes, cmp.Or(choice.Delta.Reasoning, choice.Delta.ReasoningContent)), p.write(p.out, text)); err != nil {
+				return err
+			}
+			finish = cmp.Or(choice.FinishReason, finish)
+		}
+	}
+	switch {
+	case lines.Err() != nil:
+		return fmt.Errorf("the answer was cut: %w", lines.Err())
+	case finish == "" && p.answer.Len() == 0:
+		return errors.New("expected a chat completion from the model's engine, got none: see gpupool models logs")
+	case finish == "length":
+		p.endLine()
+		return p.write(p.notes, "gpupool: the answer has reached the model's limit of tokens")
+	}
+	return nil
+}
+
+func (p *answerPrinter) write(w io.Writer, text string) error {
+	if text = plainText(text); text == "" {
+		return nil
+	}
+	p.onFirst()
+	if p.openLine != w {
+		p.endLine()
+	}
+	if p.openLine = w; strings.HasSuffix(text, "\n") {
+		p.openLine = nil
+	}
+	_, err := io.WriteString(w, text)
+	return err
+}
+
+func (p *answerPrinter) endLine() {
+	if p.openLine != nil {
+		fmt.Fprintln(p.openLine)
+		p.openLine = nil
+	}
+}
+
+// lineEditor reads prompts from a terminal, with editing and a history.
+type lineEditor struct {
+	*term.Terminal
+	echo io.Writer
+	fd   int
+}
+
+const chatPrompt, pastePrompt = ">>> ", "... "
+
+func newLineEditor(in *os.File, echo io.Writer) lineEditor {
+	return lineEditor{term.NewTerminal(struct {
+		io.Reader
+		io.Writer
+	}{in, echo}, chatPrompt), echo, int(in.Fd())}
+}
+
+// read returns a prompt, which has several lines if they were pasted. The error is io.EOF after Ctrl-D or Ctrl-C. The
+// terminal is raw only meanwhile, so that Ctrl-C is a signal during an answer.
+func (e lineEditor) read(ctx context.Context) (string, error) {
+	state, err := term.MakeRaw(e.fd)
+	if err != nil {
+		return "", err
+	}
+	defer term.Restore(e.fd, state) //nolint:errcheck // The terminal may be gone.
+	if width, height, err := term.GetSize(e.fd); err == nil && width > 0 {
+		_ = e.SetSize(width, height) // It fails only if the terminal is gone.
+	}
+	e.SetBracketedPasteMode(true)
+	defer e.SetBracketedPasteMode(false)
+
+	var lines []string
+	done := make(chan error, 1)
+	go func() {
+		defer close(done)
+		defer e.SetPrompt(chatPrompt)
+		for {
+			line, err := e.ReadLine()
+			if lines = append(lines, line); !errors.Is(err, term.ErrPasteIndicator) {
+				done <- err
+				return
+			}
+			e.SetPrompt(pastePrompt)
+		}
+	}()
+	select {
+	case <-ctx.Done():
+		return "", ctx.Err()
+	case err := <-done:
+		<-done
+		if errors.Is(err, io.EOF) {
+			fmt.Fprint(e.echo, "\r\n") // The shell's prompt gets a line of its own.
+		}
+		return strings.Join(lines, "\n"), err
+	}
+}

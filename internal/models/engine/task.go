@@ -1,0 +1,75 @@
+package engine
+
+import (
+	"cmp"
+	"context"
+	"strings"
+
+	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/models/modelfile"
+)
+
+// kindRoutes pairs each kind of model with the route on which it is probed, in the order in which routes are tried.
+func kindRoutes() [][2]string {
+	return [][2]string{
+		{apitype.KindChat, chatRoute}, {apitype.KindCompletion, completionRoute},
+		{apitype.KindEmbedding, "/v1/embeddings"}, {apitype.KindReranking, "/v1/rerank"},
+	}
+}
+
+// RouteOf returns the one of ProbeRoutes on which a kind of model answers, or "".
+func RouteOf(modelKind string) string {
+	for _, pair := range kindRoutes() {
+		if pair[0] == modelKind {
+			return pair[1]
+		}
+	}
+	return ""
+}
+
+// ModelKindOf is the inverse of RouteOf.
+func ModelKindOf(route string) string {
+	for _, pair := range kindRoutes() {
+		if pair[1] == route {
+			return pair[0]
+		}
+	}
+	return ""
+}
+
+// GuessModelKind tells a model's kind from its command and its files, which may be zero. It returns "" if neither tells.
+func (k Kind) GuessModelKind(command, env []string, files modelfile.Info) string {
+	args, _ := k.Unwrap(command, env)
+	if !k.IsKnown() || IsScript(args) {
+		return ""
+	}
+	f := parseFlags(args, k.isProgram)
+	task := cmp.Or(f.value("--convert"), f.value("--task"), f.value("--runner")) // vLLM's
+	switch {
+	case f.has("--rerank|ing"), task == "score", task == "classify", files.Task == modelfile.Rerank:
+		return apitype.KindReranking
+	case strings.Contains(files.Architecture, "Whisper"), task == "transcription":
+		return apitype.KindTranscription
+	case f.has("--embedding|s", "--is-embedding"), task == "pooling", strings.HasPrefix(task, "embed"), files.Task != modelfile.Generate:
+		return apitype.KindEmbedding
+	case files.Path != "":
+		return apitype.KindChat
+	}
+	return ""
+}
+
+// ContextTokens returns the context length that an engine lists, or 0.
+func (c *Client) ContextTokens(ctx context.Context) int {
+	var list struct {
+		Data []struct {
+			MaxModelLen int `json:"max_model_len"` // vLLM and SGLang
+			Meta        struct {
+				Context int `json:"n_ctx"`
+			} `json:"meta"` // llama.cpp
+		} `json:"data"`
+	}
+	if c.getJSON(ctx, "/v1/models", &list) != nil || len(list.Data) == 0 {
+		return 0
+	}
+	return cmp.Or(list.Data[0].MaxModelLen, list.Data[0].Meta.Context)
+}

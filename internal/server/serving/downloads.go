@@ -1,0 +1,129 @@
+package serving
+
+import (
+	"context"
+	"encoding/json"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"unicode"
+
+	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/models/catalog"
+	"github.com/gpupool/gpupool/internal/models/hub"
+	"github.com/gpupool/gpupool/internal/models/prepare"
+	"github.com/gpupool/gpupool/internal/models/worker/protocol"
+)
+
+// downloadOf returns how a worker gets a definition's files again if they are gone. It is zero unless they came from the
+// hub to this machine.
+func (o *Options) downloadOf(def catalog.Definition) protocol.Download {
+	from := def.HubSource()
+	if from.ID == "" || o.Remote {
+		return protocol.Download{}
+	}
+	p := def.Prepared
+	at, inCache := hub.Locate(p.Files.Path)
+	if !inCache || len(p.Spec.Command) == 0 {
+		return protocol.Download{}
+	}
+	from.Variant = at.Name
+	job, _ := json.Marshal(prepare.Job{ // It has only strings.
+		Spec:     apitype.ModelSpec{Name: def.Name, Source: from.String(), Engine: p.Spec.Engine},
+		Programs: map[string]string{p.Spec.Engine: p.Spec.Command[0]},
+		Commit:   at.Commit,
+		Cache:    at.Cache,
+	})
+	return protocol.Download{Path: p.Files.Path, Job: string(job)}
+}
+
+// withoutDownloads returns what a revision has captured, except for the files that can be downloaded again.
+func (o *Options) withoutDownloads(def catalog.Definition) catalog.Captured {
+	c, download := def.Captured, o.downloadOf(def)
+	c.Stamps = maps.Clone(c.Stamps)
+	maps.DeleteFunc(c.Stamps, func(path, _ string) bool { return hub.SameSnapshot(path, download.Path) })
+	return c
+}
+
+// FileUses lists what each revision of each model may read of Hugging Face's caches. Files are deleted on its word, so it
+// errs on the side of use, and fails rather than leave anything out.
+func (s *Serving) FileUses(ctx context.Context) ([]apitype.ModelFileUse, error) {
+	s.storeOutcomes()
+	statuses, _ := s.endpoint.Statuses()
+	stored := s.store.all()
+	uses, responds := within(ctx, filesTimeout, func() []apitype.ModelFileUse {
+		uses := []apitype.ModelFileUse{}
+		for _, def := range stored {
+			h, status := def.Revisions(), statuses[def.Name]
+			needed := []int{h.Latest().Number, h.Fallback().Latest().Number, def.Served().History.Latest().Number}
+			hasOldEngines := status.Revision != nil || status.Unloading
+			for _, r := range h {
+				use := s.resolver.fileUse(r.Definition)
+				use.Model, use.Revision, use.Needed = def.Name, r.Number, hasOldEngines || slices.Contains(needed, r.Number)
+				if use.Paths != nil || use.Repos != nil {
+					uses = append(uses, use)
+				}
+			}
+		}
+		return uses
+	})
+	if !responds {
+		return nil, work.Unavailablef("the files of some model do not respond: check the file systems that they are on")
+	}
+	return uses, nil
+}
+
+// fileUse looks for paths and IDs in all that an engine is given, so that draft models, tokenizers and scripts count too.
+func (rs *resolver) fileUse(def catalog.Definition) (use apitype.ModelFileUse) {
+	spec := def.WithCommand()
+	words := slices.Concat(spec.Command, spec.Env, []string{spec.Adapter, spec.Dir, spec.SourcePath})
+	if def.LacksCommand() || def.Source != "" && def.Prepared.Expired && def.SourcePath == "" { // It is being downloaded.
+		words = append(words, def.Source)
+	}
+	text := strings.Join(words, " ")
+	for _, t := range rs.openTexts(def.Captured) {
+		text += " " + string(t.Content)
+	}
+	words = append(words, strings.FieldsFunc(text, func(r rune) bool { return unicode.IsSpace(r) || strings.ContainsRune(`=,;'"`+"`(){}[]", r) })...)
+	for _, word := range words {
+		isOwnName := word == def.Name && def.Source != "" // It is the value of --served-model-name.
+		if from, onHub := hub.ParseSource(word, spec.Env); onHub && (!isOwnName || def.LacksCommand()) {
+			use.Repos = append(use.Repos, from.ID)
+		}
+		for part := range strings.SplitSeq(word, ":") { // A volume has two paths.
+			use.Paths = append(use.Paths, cachePaths(part)...)
+			use.Paths = append(use.Paths, cachePaths(hostPath(spec, part))...)
+		}
+	}
+	use.Paths, use.Repos = slices.Compact(slices.Sorted(slices.Values(use.Paths))), slices.Compact(slices.Sorted(slices.Values(use.Repos)))
+	return use
+}
+
+// cachePaths returns a path if it is in a cache, and otherwise the files in caches that it or its entries link to.
+func cachePaths(path string) (all []string) {
+	if _, inCache := hub.Locate(path); inCache {
+		return []string{filepath.Clean(path)}
+	}
+	if !filepath.IsAbs(path) {
+		return nil
+	}
+	links := []string{path}
+	if stem, _, isSplit := strings.Cut(path, "-00001-of-"); isSplit {
+		links, _ = filepath.Glob(stem + "-*-of-*") // A malformed pattern names no further file.
+	} else if stampAt(path) != "" { // It is a file, or a directory with weights.
+		entries, _ := os.ReadDir(path) // The engine could not read it either.
+		for _, entry := range entries {
+			links = append(links, filepath.Join(path, entry.Name()))
+		}
+	}
+	for _, link := range append(links, path) {
+		target, _ := filepath.EvalSymlinks(link) // What does not exist is in no cache.
+		if _, inCache := hub.Locate(target); inCache {
+			all = append(all, target)
+		}
+	}
+	return all
+}
