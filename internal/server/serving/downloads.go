@@ -55,13 +55,13 @@ func (s *Serving) FileUses(ctx context.Context) ([]apitype.ModelFileUse, error) 
 	statuses, _ := s.endpoint.Statuses()
 	stored := s.store.all()
 	uses, responds := within(ctx, filesTimeout, func() []apitype.ModelFileUse {
-		uses := []apitype.ModelFileUse{}
+		uses, known := []apitype.ModelFileUse{}, map[string][]string{}
 		for _, def := range stored {
 			h, status := def.Revisions(), statuses[def.Name]
 			needed := []int{h.Latest().Number, h.Fallback().Latest().Number, def.Served().History.Latest().Number}
 			hasOldEngines := status.Revision != nil || status.Unloading
 			for _, r := range h {
-				use := s.resolver.fileUse(r.Definition)
+				use := s.resolver.fileUse(r.Definition, known)
 				use.Model, use.Revision, use.Needed = def.Name, r.Number, hasOldEngines || slices.Contains(needed, r.Number)
 				if use.Paths != nil || use.Repos != nil {
 					uses = append(uses, use)
@@ -77,7 +77,8 @@ func (s *Serving) FileUses(ctx context.Context) ([]apitype.ModelFileUse, error) 
 }
 
 // fileUse looks for paths and IDs in all that an engine is given, so that draft models, tokenizers and scripts count too.
-func (rs *resolver) fileUse(def catalog.Definition) (use apitype.ModelFileUse) {
+// known keeps the results of cachePaths, because revisions share most of their words.
+func (rs *resolver) fileUse(def catalog.Definition, known map[string][]string) (use apitype.ModelFileUse) {
 	spec := def.WithCommand()
 	words := slices.Concat(spec.Command, spec.Env, []string{spec.Adapter, spec.Dir, spec.SourcePath})
 	if def.LacksCommand() || def.Source != "" && def.Prepared.Expired && def.SourcePath == "" { // It is being downloaded.
@@ -94,8 +95,12 @@ func (rs *resolver) fileUse(def catalog.Definition) (use apitype.ModelFileUse) {
 			use.Repos = append(use.Repos, from.ID)
 		}
 		for part := range strings.SplitSeq(word, ":") { // A volume has two paths.
-			use.Paths = append(use.Paths, cachePaths(part)...)
-			use.Paths = append(use.Paths, cachePaths(hostPath(spec, part))...)
+			for _, path := range []string{part, hostPath(spec, part)} {
+				if _, seen := known[path]; !seen {
+					known[path] = cachePaths(path)
+				}
+				use.Paths = append(use.Paths, known[path]...)
+			}
 		}
 	}
 	use.Paths, use.Repos = slices.Compact(slices.Sorted(slices.Values(use.Paths))), slices.Compact(slices.Sorted(slices.Values(use.Repos)))
@@ -113,10 +118,13 @@ func cachePaths(path string) (all []string) {
 	links := []string{path}
 	if stem, _, isSplit := strings.Cut(path, "-00001-of-"); isSplit {
 		links, _ = filepath.Glob(stem + "-*-of-*") // A malformed pattern names no further file.
-	} else if stampAt(path) != "" { // It is a file, or a directory with weights.
-		entries, _ := os.ReadDir(path) // The engine could not read it either.
+	} else if name := filepath.Base(path); name != "bin" && name != "sbin" { // Those are in PATH, and are large.
+		entries, _ := os.ReadDir(path) // It is a file, or the engine could not read it either.
 		for _, entry := range entries {
-			links = append(links, filepath.Join(path, entry.Name()))
+			isModelFile := slices.Contains([]string{".safetensors", ".gguf", ".bin", ".json"}, filepath.Ext(entry.Name()))
+			if isModelFile && entry.Type() == os.ModeSymlink {
+				links = append(links, filepath.Join(path, entry.Name()))
+			}
 		}
 	}
 	for _, link := range append(links, path) {
