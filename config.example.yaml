@@ -201,7 +201,7 @@ prewarm_models: true
 #   - name: vision
 #     guarantee_gpus: 4         # lent to others while unused
 #     limit_gpus: 8
-#     limit_models: {H100: 4}   # by model or family; 0 forbids it
+#     limit_models: {H100: 4}   # by model or family; 0 forbids it, and {"*": 0} all GPUs
 #     limit_cpus: 64
 #     limit_memory: 512GiB
 #     weight: 1                 # in fair sharing

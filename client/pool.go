@@ -33,7 +33,7 @@ func (c *Client) DeleteHost(ctx context.Context, name string) error {
 type GPUQuery struct {
 	Host   string
 	Pool   string
-	Health string // ok, suspect, cordoned, draining, drained or broken
+	Health string // ok, suspect, cordoned, draining, drained, broken or unreachable
 }
 
 // GPUs lists the matching GPUs in the order of their numbers.

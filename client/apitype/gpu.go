@@ -33,7 +33,7 @@ type GPU struct {
 	Model  string `json:"model" example:"H100-80GB"`
 	Host   string `json:"host"`
 	Pool   string `json:"pool"`
-	Health string `json:"health" enum:"ok,suspect,cordoned,draining,drained,broken" doc:"Only a GPU that is ok gets new tasks; the tasks of a draining GPU are requeued"`
+	Health string `json:"health" enum:"ok,suspect,cordoned,draining,drained,broken,unreachable" doc:"Only a GPU that is ok gets new tasks; the tasks of a draining GPU are requeued"`
 	Why    string `json:"why,omitempty" doc:"Reason for a health other than ok"`
 	Mode   string `json:"mode" enum:"free,whole,mig,shared"`
 
@@ -124,3 +124,6 @@ type Holding struct {
 	RunsUntil *time.Time `json:"runs_until,omitempty" doc:"When the task reaches its time limit"`
 	IdleSince *time.Time `json:"idle_since,omitempty" doc:"Since when the task has not used its GPUs"`
 }
+
+// HealthUnreachable is the health of a GPU whose host does not report.
+const HealthUnreachable = "unreachable"

@@ -37,7 +37,7 @@ type MapHost struct {
 type MapGPU struct {
 	Host   int       `json:"host" doc:"Host number; -1 if this GPU was removed"`
 	Model  int       `json:"model"`
-	Health string    `json:"health,omitempty" doc:"suspect, cordoned, draining, drained or broken; absent when it is ok"`
+	Health string    `json:"health,omitempty" doc:"suspect, cordoned, draining, drained, broken or unreachable; absent when it is ok"`
 	Slices [][]int64 `json:"slices" nullable:"false" doc:"One array per slice: task (0 = another tenant's), epoch, member, tenant (-1 = another), mode (0 whole, 1 mig, 2 shared), first memory slice, memory slices, thousandths of the GPU's compute, utilisation in percent (-1 = unknown)"`
 
 	State string `json:"state,omitempty" enum:"free,kept,allocated,lent,reclaimable,unusable" doc:"Kept is empty, but not free for every task. Lent is borrowed from the models' floor"`

@@ -37,5 +37,6 @@ type Tenant struct {
 	Held       *Resources `json:"held,omitempty" doc:"The tenant's current allocation of the resources covered by limits"`
 	FloorGPUs  int        `json:"floor_gpus,omitempty" doc:"For the tenant models: the GPUs that are kept from other tasks"`
 	Configured bool       `json:"configured,omitempty" doc:"It is defined in the server's configuration file, and cannot be changed through the API"`
-	Warning    string     `json:"warning,omitempty" doc:"Warnings about names that the server does not know, such as GPU models, one per line; only in the response to an update"`
+	Problem    string     `json:"problem,omitempty" doc:"Why its entry in the configuration file was refused; it keeps its earlier quotas"`
+	Warning    string     `json:"warning,omitempty" doc:"What the quotas will not do, and names that the server does not know, one per line; only in the response to an update"`
 }

@@ -77,6 +77,7 @@ func runCLI(env *cmdenv.Env) int {
 	defer stop()
 	host := admin.Host{
 		Serve:                   serve,
+		CheckConfig:             checkConfig,
 		Journal:                 journaltool.Run,
 		Doctor:                  runDoctor,
 		UnlockGPUDevices:        releaseMachine,

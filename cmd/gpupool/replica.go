@@ -38,8 +38,7 @@ func configureReplica(c *config.Config) error {
 			api.AdminPrefix)
 	}
 	pod := os.Getenv("HOSTNAME")
-	missing := missingForHA(*c)
-	if os.Getenv("KUBERNETES_SERVICE_HOST") != "" && additionalReplicaName().MatchString(pod) && missing != "" {
+	if missing := missingForHA(*c); isAdditionalReplica() && missing != "" {
 		return fmt.Errorf("%s would be a second pool over the same GPUs, as the Secret settings lacks %s: "+
 			"see docs/kubernetes.md, or kubectl -n gpupool scale statefulset gpupool --replicas=1", pod, missing)
 	}
@@ -52,6 +51,10 @@ func configureReplica(c *config.Config) error {
 		c.Journal.Advertise = scheme + net.JoinHostPort(ip, port)
 	}
 	return nil
+}
+
+func isAdditionalReplica() bool {
+	return os.Getenv("KUBERNETES_SERVICE_HOST") != "" && additionalReplicaName().MatchString(os.Getenv("HOSTNAME"))
 }
 
 // missingForHA returns the first setting that is missing for high availability, or "".

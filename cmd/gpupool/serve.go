@@ -28,6 +28,7 @@ func serve(ctx context.Context, o admin.ServeOptions) error {
 	hangups := make(chan os.Signal, 1) // A signal during start-up is handled afterwards.
 	signal.Notify(hangups, syscall.SIGHUP)
 	defer signal.Stop(hangups)
+	firstContent, _ := os.ReadFile(o.ConfigFile) // The file may change while the server starts.
 	var running atomic.Pointer[server.Server]
 	ctx, cancel := afterDrain(ctx, &running)
 	defer cancel()
@@ -52,14 +53,17 @@ func serve(ctx context.Context, o admin.ServeOptions) error {
 	ready := func(url string) {
 		running.Store(s)
 		o.Ready(url, dataDir, site.Hardware)
-		go reloadOnSignal(ctx, hangups, o, s, log)
+		go reloadOnSignal(ctx, hangups, o, firstContent, s, log)
 	}
 	s, err = server.Listen(ctx, server.Options{
 		Config:  o.Config,
+		File:    o.File,
 		Version: o.Version,
 		Log:     log,
 		Ready:   ready,
 		Worker:  []string{exe, workerCommand},
+
+		Additional: isAdditionalReplica(),
 	})
 	if err != nil {
 		return err
@@ -90,12 +94,11 @@ func afterDrain(stop context.Context, running *atomic.Pointer[server.Server]) (c
 
 // reloadOnSignal reloads the tenants and models of the configuration file at each signal, until ctx ends. In a pod no
 // one can send a signal, so a server for Kubernetes also reloads when the file has changed.
-func reloadOnSignal(ctx context.Context, signals <-chan os.Signal, o admin.ServeOptions, s *server.Server, log *slog.Logger) {
+func reloadOnSignal(ctx context.Context, signals <-chan os.Signal, o admin.ServeOptions, lastContent []byte, s *server.Server, log *slog.Logger) {
 	var polls <-chan time.Time
 	if o.Config.Kubernetes.Serve && o.ConfigFile != "" {
 		polls = time.Tick(10 * time.Second)
 	}
-	lastContent, _ := os.ReadFile(o.ConfigFile)
 	for {
 		select {
 		case <-ctx.Done():
@@ -117,11 +120,5 @@ func reload(ctx context.Context, o admin.ServeOptions, s *server.Server, log *sl
 		log.Warn("SIGHUP is ignored: the server was started without --config, so there is nothing to reload")
 		return
 	}
-	cfg, err := o.Reload()
-	if err == nil {
-		err = s.Reload(ctx, cfg)
-	}
-	if err != nil {
-		log.Error("the configuration was not reloaded, and the tenants and models are unchanged", "err", err)
-	}
+	s.Reload(ctx, o.Reload)
 }

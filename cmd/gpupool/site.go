@@ -69,7 +69,7 @@ func (o *siteOpener) openMachine(ctx context.Context) (server.Site, local.Runner
 	}
 	o.driver = gpuDriver
 	if d, ok := gpuDriver.(*nvidia.Driver); ok && o.config.Journal.Shared() {
-		site.Recover = d.Reload
+		site.Recover = func(server.Records) error { return d.Reload() }
 	}
 	taskRunner, err := openRunner(ctx, o.config, o.log)
 	if err != nil {
@@ -99,9 +99,15 @@ func (o *siteOpener) openKubernetes(ctx context.Context) (server.Site, local.Run
 		Name:        "kubernetes",
 		Hardware:    "the GPUs of the Kubernetes cluster at " + cluster.Address(),
 		Adopter:     cluster, // It queues the workloads that users create in the cluster.
-		Recover: func() error {
+		Recover: func(recordOf server.Records) error {
+			if err := cluster.StartInformers(ctx); err != nil {
+				return err
+			}
+			if err := cluster.CheckJournal(ctx, recordOf); err != nil {
+				return err
+			}
 			o.hook.BecomeLeader(ctx)
-			return cluster.StartInformers(ctx)
+			return nil
 		},
 		Reopen: func() (server.Site, error) {
 			o.hook.StepDown()
@@ -127,7 +133,7 @@ func openCluster(ctx context.Context, c config.Config, log *slog.Logger) (*kuber
 		MaxScaleUpGPUs: k.MaxAutoscaleGPUs,
 		ExactDevices:   k.ExactDevices,
 		Tolerate:       k.Tolerate,
-		Installation:   strings.ToLower(id[:min(len(id), 8)]),
+		Installation:   podInstallation(id),
 		Log:            log,
 		OutputDir:      c.DataPath(datadir.Output),
 		StartTimeout:   time.Duration(k.StartTimeout),
@@ -153,3 +159,6 @@ func openCluster(ctx context.Context, c config.Config, log *slog.Logger) (*kuber
 	}
 	return kubernetes.Open(ctx, o)
 }
+
+// podInstallation shortens an installation's ID for use in pods' names.
+func podInstallation(id string) string { return strings.ToLower(id[:min(len(id), 8)]) }

@@ -17,7 +17,10 @@ resources: {}
 # source: {persistentVolumeClaim: {claimName: models}} (ReadWriteMany), or {hostPath: {path: /mnt/models}}.
 modelCache: {}
 # With a host, an Ingress leads to the API and the web UI. ingress-nginx is told not to buffer streams.
-ingress: {host: "", className: "", tlsSecret: "", annotations: {}}
+# modelsOnly publishes the model API alone.
+ingress: {host: "", className: "", tlsSecret: "", annotations: {}, modelsOnly: false}
+# With parentRefs, such as [{name: public, namespace: gateways}], a Gateway API HTTPRoute does the same.
+httpRoute: {parentRefs: [], hostnames: [], modelsOnly: false}
 # A Secret of yours, whose keys are added to files: admin.token, metrics-token, installation.
 existingSecret: ""
 # A Secret of yours with a key for each of the secrets that settings.models names, such as HF_TOKEN.
@@ -26,6 +29,8 @@ modelSecret: ""
 podOverlay: {}
 # For the Prometheus operator. It needs metrics-token, in existingSecret or in files.
 serviceMonitor: {enabled: false, labels: {}}
+# The alerts of docs/monitoring.md, for the Prometheus operator.
+prometheusRule: {enabled: false, labels: {}}
 # The configuration, as in config.example.yaml. A change of tenants or models needs no restart.
 settings: {}
 # Files that the configuration refers to, by their names in /etc/gpupool.

@@ -356,3 +356,63 @@ tests:
             exp_annotations:
               summary: Engines of model m keep failing.
               runbook_url: https://github.com/gpupool/gpupool/blob/main/docs/monitoring.md#gpupoolenginesfail
+
+  - name: GpupoolConfigRefused
+    interval: 1m
+    input_series:
+      - series: 'gpupool_config_last_reload_successful{job="gpupool"}'
+        values: '1x10 0x20'
+    alert_rule_test:
+      - {alertname: GpupoolConfigRefused, eval_time: 12m, exp_alerts: []}
+      - alertname: GpupoolConfigRefused
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: gpupool}
+            exp_annotations:
+              summary: The configuration file, or an entry of it, was refused and is not in force.
+              runbook_url: https://github.com/gpupool/gpupool/blob/main/docs/monitoring.md#gpupoolconfigrefused
+
+  - name: GpupoolRestartNeeded
+    interval: 1m
+    input_series:
+      - series: 'gpupool_config_keys_awaiting_restart{job="gpupool"}'
+        values: '2x90'
+    alert_rule_test:
+      - {alertname: GpupoolRestartNeeded, eval_time: 30m, exp_alerts: []}
+      - alertname: GpupoolRestartNeeded
+        eval_time: 80m
+        exp_alerts:
+          - exp_labels: {severity: info, job: gpupool}
+            exp_annotations:
+              summary: 2 changed keys of the configuration file take effect only at the next restart.
+              runbook_url: https://github.com/gpupool/gpupool/blob/main/docs/monitoring.md#gpupoolrestartneeded
+
+  - name: GpupoolModelLacksCopies
+    interval: 1m
+    input_series:
+      - series: 'gpupool_model_missing_copies{job="gpupool", model="m"}'
+        values: '1x10 0x5 1x30'
+    alert_rule_test:
+      - {alertname: GpupoolModelLacksCopies, eval_time: 10m, exp_alerts: []}
+      - alertname: GpupoolModelLacksCopies
+        eval_time: 40m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: gpupool, model: m}
+            exp_annotations:
+              summary: Model m lacks 1 of its minimum copies.
+              runbook_url: https://github.com/gpupool/gpupool/blob/main/docs/monitoring.md#gpupoolmodellackscopies
+
+  - name: GpupoolRolloutFailed
+    interval: 1m
+    input_series:
+      - series: 'gpupool_model_rollout_failed{job="gpupool", model="m"}'
+        values: '0x10 1x10'
+    alert_rule_test:
+      - {alertname: GpupoolRolloutFailed, eval_time: 9m, exp_alerts: []}
+      - alertname: GpupoolRolloutFailed
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: gpupool, model: m}
+            exp_annotations:
+              summary: The latest revision of model m has failed.
+              runbook_url: https://github.com/gpupool/gpupool/blob/main/docs/monitoring.md#gpupoolrolloutfailed

@@ -156,3 +156,35 @@ groups:
         annotations:
           summary: Engines of model {{ $labels.model }} keep failing.
           runbook_url: https://github.com/gpupool/gpupool/blob/main/docs/monitoring.md#gpupoolenginesfail
+
+      - alert: GpupoolConfigRefused
+        expr: min by (job) (gpupool_config_last_reload_successful) == 0 or max by (job) (gpupool_model_config_problem) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The configuration file, or an entry of it, was refused and is not in force.
+          runbook_url: https://github.com/gpupool/gpupool/blob/main/docs/monitoring.md#gpupoolconfigrefused
+
+      - alert: GpupoolRestartNeeded
+        expr: max by (job) (gpupool_config_keys_awaiting_restart) > 0
+        for: 1h
+        labels: {severity: info}
+        annotations:
+          summary: "{{ $value }} changed keys of the configuration file take effect only at the next restart."
+          runbook_url: https://github.com/gpupool/gpupool/blob/main/docs/monitoring.md#gpupoolrestartneeded
+
+      - alert: GpupoolModelLacksCopies # for: what a download and a start may take
+        expr: max by (job, model) (gpupool_model_missing_copies) > 0
+        for: 15m
+        labels: {severity: critical}
+        annotations:
+          summary: Model {{ $labels.model }} lacks {{ $value }} of its minimum copies.
+          runbook_url: https://github.com/gpupool/gpupool/blob/main/docs/monitoring.md#gpupoolmodellackscopies
+
+      - alert: GpupoolRolloutFailed
+        expr: max by (job, model) (gpupool_model_rollout_failed) == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: The latest revision of model {{ $labels.model }} has failed.
+          runbook_url: https://github.com/gpupool/gpupool/blob/main/docs/monitoring.md#gpupoolrolloutfailed

@@ -89,6 +89,9 @@ type Files interface {
 	ListFiles(ctx context.Context) (map[string]bool, error)
 }
 
+// Tool is the URL of a leader that is no server, and only imports, restores or compacts the journal.
+const Tool = "gpupool-journal"
+
 // Status describes a shared journal.
 type Status struct {
 	Leader string // the leader's URL; empty if there is no leader

@@ -20,6 +20,7 @@ import (
 	"github.com/gpupool/gpupool/internal/server/endhook"
 	"github.com/gpupool/gpupool/internal/server/loop"
 	"github.com/gpupool/gpupool/internal/server/serving"
+	"github.com/gpupool/gpupool/internal/site"
 )
 
 // openLoop recovers an event loop from the journal, and seeds the metrics with its state.
@@ -46,7 +47,7 @@ func (s *Server) reconcile(l *loop.Loop) error {
 		return err
 	}
 	if s.site.Recover != nil {
-		if err := s.site.Recover(); err != nil {
+		if err := s.site.Recover(func(o work.Owner) site.Record { return recordOf(l, o) }); err != nil {
 			return err
 		}
 	}
@@ -64,7 +65,7 @@ func (s *Server) reconcile(l *loop.Loop) error {
 // startServices applies the configuration to a running loop and starts the background services, before any request is
 // served.
 func (s *Server) startServices(ctx context.Context, l *loop.Loop) error {
-	if _, err := l.Apply(ctx, engine.SetPools{Pools: s.opts.Config.WorkPools()}); err != nil {
+	if err := s.configurePools(ctx, l); err != nil {
 		return err
 	}
 	if err := ensureFirstTenant(ctx, l); err != nil {
@@ -78,7 +79,7 @@ func (s *Server) startServices(ctx context.Context, l *loop.Loop) error {
 	go s.sweepFiles(ctx, s.taskFileRetention(l))
 	go endhook.Run(ctx, l, endhook.Policy(s.opts.Config.Tasks.Webhooks))
 	if s.site.Adopter != nil {
-		go s.site.Adopter.Intake(ctx, siteQueue{l, s.opts.Config})
+		go s.site.Adopter.Intake(ctx, siteQueue{l, s.opts.Config, s.defaultPool(l)})
 	}
 	s.modelGateway(l).AwaitReady(ctx)
 	s.publishAddress()
@@ -103,8 +104,8 @@ func (s *Server) modelGateway(l *loop.Loop) *serving.Serving {
 		Loop:          l,
 		Programs:      s.site,
 		WorkerCommand: s.opts.Worker,
-		DefaultPool:   c.WorkPools()[0].Name,
-		ConfigModels:  c.Models,
+		DefaultPool:   s.defaultPool(l),
+		ConfigModels:  keepRefusedModels(*s.latestConfig(), l),
 		Limits: &openai.Limits{
 			MaxInFlight:     c.Limits.ModelRequests,
 			TokensPerMinute: c.Limits.ModelTokensPerMinute,
@@ -127,9 +128,6 @@ func (s *Server) modelGateway(l *loop.Loop) *serving.Serving {
 		options.Machine.Executable = options.WorkerCommand[0]
 	}
 	previous := s.serving.Load()
-	if previous != nil { // Keep the models of the latest configuration reload.
-		options.ConfigModels = previous.Configured()
-	}
 	models := serving.New(options)
 	if previous != nil {
 		models.Succeed(previous)
@@ -187,6 +185,16 @@ type attempt struct {
 	epoch uint32
 }
 
+func recordOf(l *loop.Loop, o work.Owner) site.Record {
+	switch t := l.Status(o.Task); {
+	case t.Spec == nil && !t.Purged:
+		return site.Unissued
+	case t.Spec == nil || t.Epoch < o.Epoch:
+		return site.Unrecorded
+	}
+	return site.Recorded
+}
+
 // unknownAttempts lists the attempts in a directory that are newer than the journal. The directory need not exist.
 func unknownAttempts(l *loop.Loop, dir string) (unknown []attempt, err error) {
 	entries, err := os.ReadDir(dir)
@@ -198,8 +206,8 @@ func unknownAttempts(l *loop.Loop, dir string) (unknown []attempt, err error) {
 		if _, err := fmt.Sscanf(entry.Name(), "%d.%d.", &a.task, &a.epoch); err != nil {
 			continue
 		}
-		// The journal either has never seen the task (Spec is nil), or ends before this attempt.
-		if t := l.Status(a.task); !t.Purged && (t.Spec == nil || t.Epoch < a.epoch) {
+		// The files of a purged task may be left for a while.
+		if !l.Status(a.task).Purged && recordOf(l, work.Owner{Task: a.task, Epoch: a.epoch}) != site.Recorded {
 			unknown = append(unknown, a)
 		}
 	}

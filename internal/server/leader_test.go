@@ -43,7 +43,7 @@ type fakeAdopter struct {
 func (a *fakeAdopter) Recover([]site.Adopted)                 { a.recovered = true }
 func (a *fakeAdopter) Intake(_ context.Context, q site.Queue) { a.queue = q }
 
-// leader is a server with one fake GPU that has become the leader. It accepts no connections.
+// leader is a server with fake GPUs that has become the leader. It accepts no connections.
 type leader struct {
 	*Server
 	loop    *loop.Loop
@@ -54,16 +54,22 @@ type leader struct {
 // withLeader runs a test in virtual time. The data directory outlives all the server's goroutines.
 func withLeader(t *testing.T, test func(*testing.T, leader)) {
 	c := config.Default()
+	c.Server.KeepEnded = 1
+	withLeaderOf(t, c, "1xH100-80GB", test)
+}
+
+func withLeaderOf(t *testing.T, c config.Config, shape string, test func(*testing.T, leader)) {
 	c.Server.Data = t.TempDir()
 	c.Server.Listen = "127.0.0.1:0"
 	c.Server.Socket = ""
-	c.Server.KeepEnded = 1
 	synctest.Test(t, func(t *testing.T) {
 		log := slog.New(slog.DiscardHandler)
-		server, err := Listen(t.Context(), Options{Config: c, Log: log, Worker: []string{"worker"}})
+		server, err := Listen(t.Context(), Options{Config: c, File: c, Log: log, Worker: []string{"worker"}})
 		must(t, err)
 		defer server.Close()
-		hosts, err := fake.ParseHosts("1xH100-80GB")
+		must(t, server.requests.Close())
+		server.requests = nil // A log that is written to has a goroutine that never ends.
+		hosts, err := fake.ParseHosts(shape)
 		must(t, err)
 		gpus, err := fake.New(hosts, gpu.Builtin(), fake.Options{})
 		must(t, err)
@@ -71,9 +77,6 @@ func withLeader(t *testing.T, test func(*testing.T, leader)) {
 		s.site = Site{Site: local.New(gpus, programs.New(), local.Options{}), Adopter: s.adopter}
 		s.loopConfig = loop.Config{
 			Engine: EngineConfig(c), Journal: s.journal, Sites: map[string]site.Site{"fake": s.site}, Watcher: s.watchers, Pools: c.WorkPools(), Log: log,
-		}
-		if s.Reload(t.Context(), c) == nil {
-			t.Error("a reload succeeded before the start")
 		}
 		s.loop, err = s.openLoop(t.Context())
 		must(t, err)
@@ -140,7 +143,7 @@ func TestReconcileWithStaleJournal(t *testing.T) {
 		if !exists(known) || exists(unknown) {
 			t.Errorf("known output exists: %v; unknown output exists: %v", exists(known), exists(unknown))
 		}
-		s.site.Recover = func() error { return fs.ErrClosed }
+		s.site.Recover = func(Records) error { return fs.ErrClosed }
 		if err := s.reconcile(s.loop); !errors.Is(err, fs.ErrClosed) {
 			t.Errorf("got %v, want the site's error", err)
 		}
@@ -179,14 +182,14 @@ func TestReloadTenants(t *testing.T) {
 		c.Tenants = []config.Tenant{{Name: "team"}}
 		store := access.Secrets(c)
 		must(t, store.Set("team", "STALE", "x"))
-		must(t, s.Reload(t.Context(), c))
+		must(t, s.apply(t.Context(), c))
 		if !s.loop.Auth().HasTenant("team") || store.Has("team", "STALE") {
 			t.Error("the tenant is missing, or has inherited a secret")
 		}
 		s.journal.FailWith(func(string) error { return fs.ErrClosed })
 		c.Tenants = []config.Tenant{{Name: "other"}}
-		if err := s.Reload(t.Context(), c); err == nil || (*s.tenants.Load())[0].Name != "team" {
-			t.Errorf("a failed reload returned %v and left %+v", err, s.tenants.Load())
+		if err := s.apply(t.Context(), c); err == nil || s.latestConfig().Tenants[0].Name != "team" {
+			t.Errorf("a failed reload returned %v and left %+v", err, s.latestConfig().Tenants)
 		}
 	})
 }

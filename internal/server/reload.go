@@ -2,8 +2,13 @@ package server
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
+	"maps"
+	"slices"
+	"strings"
 
+	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/engine"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/server/access"
@@ -12,36 +17,89 @@ import (
 	"github.com/gpupool/gpupool/internal/server/loop"
 )
 
-// Reload applies the tenants and models of a reloaded configuration file. If it fails, both are unchanged. A follower
-// stores them, and applies them when it becomes the leader.
-func (s *Server) Reload(ctx context.Context, c config.Config) error {
+// Reload reads the configuration file with load, and applies its tenants and models. If that fails, both are unchanged.
+// A follower stores them, and applies them when it becomes the leader. The outcome goes to the log and the metrics.
+func (s *Server) Reload(ctx context.Context, load func() (config.Config, error)) {
+	c, err := load()
+	if err == nil {
+		err = s.apply(ctx, c)
+	}
+	if err != nil {
+		s.opts.Log.Error("the configuration was not reloaded, and the tenants and models are unchanged", "err", err)
+		s.metrics.SetReloadSuccessful(false)
+		return
+	}
+	s.reportConfig(c)
+}
+
+func (s *Server) apply(ctx context.Context, c config.Config) error {
 	models := s.serving.Load()
 	if models == nil {
-		return errors.New("the server is still starting")
+		s.reloaded.Store(&c) // This replica still waits for its journal.
+		return nil
 	}
 	// A model that cannot be served is no failure of the reload; it shows its own problem.
 	oldModels := models.Configured()
-	changed, removed, err := models.Reload(ctx, c.Models)
+	changed, removed, err := models.Reload(ctx, keepRefusedModels(c, models.Loop))
 	if err != nil {
 		return err
 	}
-	oldTenants := s.tenants.Swap(new(c.WorkTenants()))
+	old := s.reloaded.Swap(&c)
 	if err := s.configureTenants(ctx, models.Loop); err != nil && !models.Loop.IsFollower() {
-		s.tenants.Store(oldTenants)
+		s.reloaded.Store(old)
 		_, _, rollbackErr := models.Reload(ctx, oldModels)
 		return errors.Join(err, rollbackErr)
 	}
-	s.opts.Log.Info("reloaded the tenants and models of the configuration file; its other settings need a restart",
+	s.opts.Log.Info("reloaded the tenants and models of the configuration file",
 		"tenants", len(c.Tenants), "changed", changed, "removed", removed)
 	return nil
 }
 
+// latestConfig returns the configuration that was last loaded. Only its tenants and models are in force.
+func (s *Server) latestConfig() *config.Config {
+	if c := s.reloaded.Load(); c != nil {
+		return c
+	}
+	return &s.opts.Config
+}
+
+// reportConfig says what a file that was loaded declares in vain.
+func (s *Server) reportConfig(c config.Config) {
+	for _, r := range c.Refused {
+		s.opts.Log.Error("an entry of the configuration is refused; what it names stays as it was", "err", r.Err)
+	}
+	keys := s.opts.File.NeedsRestart(c)
+	if len(keys) > 0 {
+		s.opts.Log.Warn("these changes to the configuration take effect only at the next restart", "keys", strings.Join(keys, ", "))
+	}
+	s.metrics.SetReloadSuccessful(len(c.Refused) == 0)
+	s.metrics.SetKeysAwaitingRestart(len(keys))
+}
+
+// keepRefusedModels returns the models of a file, with the stored definitions of those whose entries were refused.
+func keepRefusedModels(c config.Config, l *loop.Loop) []apitype.ModelSpec {
+	refused, specs := c.Refused.In("models"), slices.Clone(c.Models)
+	for _, stored := range l.ServedModels() {
+		var def struct {
+			apitype.ModelSpec
+			UserName   string          `json:"user_name"`
+			User       json.RawMessage `json:"user"`
+			FromConfig bool            `json:"fixed"`
+		}
+		listed := slices.ContainsFunc(c.Models, func(m apitype.ModelSpec) bool { return m.Name == stored.Name })
+		meant := refused[stored.Name] != nil || refused[""] != nil
+		if meant && !listed && json.Unmarshal(stored.Model, &def) == nil && def.FromConfig {
+			def.ModelSpec.User = def.UserName
+			specs = append(specs, def.ModelSpec)
+		}
+	}
+	return specs
+}
+
 // configureTenants applies the tenants of the most recently loaded configuration file.
 func (s *Server) configureTenants(ctx context.Context, l *loop.Loop) error {
-	tenants := s.opts.Config.WorkTenants()
-	if reloaded := s.tenants.Load(); reloaded != nil {
-		tenants = *reloaded
-	}
+	c := s.latestConfig()
+	tenants := c.WorkTenants()
 	for _, warning := range api.QuotaWarnings(l, tenants) {
 		s.opts.Log.Warn(warning)
 	}
@@ -53,6 +111,13 @@ func (s *Server) configureTenants(ctx context.Context, l *loop.Loop) error {
 			}
 		}
 	}
-	_, err := l.Apply(ctx, engine.ConfigureTenants{Tenants: tenants, UserLimitGPUs: s.opts.Config.Auth.Users.LimitGPUs})
+	_, err := l.Apply(ctx, engine.ConfigureTenants{
+		Tenants:       tenants,
+		UserLimitGPUs: s.opts.Config.Auth.Users.LimitGPUs,
+		Refused:       slices.Sorted(maps.Keys(c.Refused.In("tenants"))),
+	})
+	if warning := api.MissedByDefaults(l); err == nil && warning != "" {
+		s.opts.Log.Warn(warning)
+	}
 	return err
 }

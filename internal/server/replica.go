@@ -27,6 +27,7 @@ func (s *Server) runReplica(ctx context.Context, shared journal.Shared) error {
 		ResetSite:             s.resetSite,
 		Handler:               s.handler,
 		ReportRole:            s.metrics.SetRole,
+		AwaitFirstLeader:      s.opts.Additional,
 		OnlyLeaderWatchesSite: s.site.Reopen != nil,
 	})
 	s.drainer.member.Store(member)

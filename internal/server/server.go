@@ -38,26 +38,33 @@ import (
 // Options configure a Server.
 type Options struct {
 	Config  config.Config
+	File    config.Config // Config without the flags, with which a reloaded file is compared
 	Version string
 	Log     *slog.Logger
 	Ready   func(url string) // called once the API accepts requests
 	Worker  []string         // the command of a model worker
+
+	// Additional marks a replica that leaves an empty shared journal to the first one, which may have data to import.
+	Additional bool
 }
 
 // Site is the machine or Kubernetes cluster whose GPUs the server schedules.
 type Site struct {
 	site.Site
-	Name        string       // the driver name that its hosts report
-	Hardware    string       // describes its GPUs to users
-	Adopter     site.Adopter // queues external workloads; optional
-	Recover     func() error // loads the site's state before this server leads; optional
-	WorkDirs    string       // holds the working directories of tasks that run as other users
-	PodTemplate []byte       // of model workers, as it was when the site was opened
+	Name        string              // the driver name that its hosts report
+	Hardware    string              // describes its GPUs to users
+	Adopter     site.Adopter        // queues external workloads; optional
+	Recover     func(Records) error // loads the site's state before this server leads; optional
+	WorkDirs    string              // holds the working directories of tasks that run as other users
+	PodTemplate []byte              // of model workers, as it was when the site was opened
 
 	// Reopen closes a site that only the leader watches, and returns it as a new process would open it. It is nil for
 	// a site that needs no such reset.
 	Reopen func() (Site, error)
 }
+
+// Records returns what the journal knows of an attempt.
+type Records func(work.Owner) site.Record
 
 // Server is a gpupool server. Create it with Listen, then call Serve.
 type Server struct {
@@ -78,7 +85,7 @@ type Server struct {
 
 	site        Site
 	loopConfig  loop.Config
-	tenants     atomic.Pointer[[]work.Tenant]   // from the last configuration reload; nil before any
+	reloaded    atomic.Pointer[config.Config]   // from the last configuration reload; nil before any
 	serving     atomic.Pointer[serving.Serving] // the model gateway of the current loop
 	addressFile *os.File                        // held open while local clients should use this server
 }
@@ -114,6 +121,7 @@ func (s *Server) open(ctx context.Context) (err error) {
 	}
 	s.tasks = lifecycle.NewTracker()
 	s.metrics = metrics.New(metricsOptions(c, s.opts.Version), s.tasks)
+	s.reportConfig(s.opts.File)
 	s.watchers = loop.NewAsyncWatcher(s.metrics, s.tasks, s.access.Shells, &s.purged)
 	id, err := datadir.Installation(c.Server.Data)
 	if err != nil {
@@ -245,7 +253,9 @@ func (s *Server) Serve(ctx context.Context, j journal.Journal, served Site) erro
 		Watcher:  s.watchers,
 		Log:      s.opts.Log,
 		ScaleOut: scaleOut(c.Queue.ScaleOut),
-		Pools:    c.WorkPools(),
+	}
+	if len(c.Refused.In("pools")) == 0 { // Otherwise they depend on the stored ones; see configurePools.
+		s.loopConfig.Pools = c.WorkPools()
 	}
 	if s.traces != nil {
 		s.loopConfig.Trace = s.traces.Traceparent
@@ -365,7 +375,7 @@ func (s *Server) handler(l *loop.Loop) http.Handler {
 		Logs:           s.site,
 		TaskIO:         s.site,
 		CheckContainer: s.site.ValidateContainer,
-		DefaultPool:    c.WorkPools()[0].Name,
+		DefaultPool:    s.defaultPool(l),
 		Version:        s.opts.Version,
 		URL:            s.address().URL,
 		Hardware:       s.site.Hardware,
@@ -382,10 +392,11 @@ func (s *Server) handler(l *loop.Loop) http.Handler {
 			s.watchers.Drain()
 			s.access.Shells.ReleaseUnused(tenant, shell)
 		},
-		Metrics:      s.metricsHandler(),
-		ScrapePolicy: api.ScrapePolicy(c.Metrics.AnonymousAccess),
-		Proxied:      c.Server.Insecure,
-		MetricsToken: api.HashToken(s.metricsToken),
+		RefusedTenants: func() map[string]error { return s.latestConfig().Refused.In("tenants") },
+		Metrics:        s.metricsHandler(),
+		ScrapePolicy:   api.ScrapePolicy(c.Metrics.AnonymousAccess),
+		Proxied:        c.Server.Insecure,
+		MetricsToken:   api.HashToken(s.metricsToken),
 	})))
 	if s.traces != nil {
 		handler = s.traces.Handler(handler)

@@ -16,8 +16,9 @@ import (
 // siteQueue adapts the event loop for a site (the backend that runs tasks). The site uses it to queue, or "adopt",
 // workloads that gpupool did not create, such as Kubernetes pods, and to report their state.
 type siteQueue struct {
-	*loop.Loop // provides the queries
-	cfg        config.Config
+	*loop.Loop  // provides the queries
+	cfg         config.Config
+	defaultPool string
 }
 
 var (
@@ -47,7 +48,7 @@ func (q siteQueue) Submit(ctx context.Context, specs []work.Spec) []site.Submitt
 
 	for _, s := range specs {
 		s.Tenant = tenantOf[s.Tenant]
-		s.Pool = cmp.Or(s.Pool, q.cfg.WorkPools()[0].Name)
+		s.Pool = cmp.Or(s.Pool, q.defaultPool)
 		s.Grace = min(s.Grace, max(time.Duration(q.cfg.Allocation.MaxGrace), time.Duration(q.cfg.Allocation.Grace)))
 		evs = append(evs, engine.Submit{Spec: s})
 	}

@@ -122,3 +122,13 @@ type Part struct {
 	Ungated        bool // its scheduling gate was removed
 	SucceededEarly bool // it has succeeded while the rest of its gang is still running
 }
+
+// Record is what the journal knows of an attempt that a site finds running.
+type Record int
+
+// The kinds of Record.
+const (
+	Recorded   Record = iota
+	Unrecorded        // the journal has issued its task's ID, but lacks this attempt, as after a restore
+	Unissued          // the journal would give its task's ID to another task
+)

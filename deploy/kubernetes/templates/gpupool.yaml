@@ -7,7 +7,7 @@
 {{- fail "several replicas need settings.journal.url, and the files installation and admin.token, in files or in existingSecret: see docs/kubernetes.md" }}
 {{- end }}
 {{- $modelSecrets := list }}
-{{- /* The server would find these errors only at its next start, and values.schema.json cannot express them. */}}
+{{- /* values.schema.json cannot express these errors, and a first install runs no check. */}}
 {{- range $list := list "tenants" "models" }}
 {{- $seen := dict "" true }}
 {{- range $i, $entry := get $.Values.settings $list | default list }}
@@ -43,6 +43,8 @@
 {{- $_ := set $.Values.files (base $path) (set $pod "spec" $spec | toYaml) }}
 {{- $_ := merge $.Values.settings (dict "kubernetes" (dict "pod_template" $path)) }}
 {{- end }}
+{{- $secret := dict }}
+{{- $server := dict }}
 {{- $files := list "rights.yaml" "gate.yaml" "server.yaml" }}
 {{- if .Capabilities.APIVersions.Has "admissionregistration.k8s.io/v1/MutatingAdmissionPolicy" }}
 {{- $files = append $files "policy.yaml" }}
@@ -53,6 +55,7 @@
 {{- if eq $x.kind "Secret" }}
 {{- $_ := unset $x "data" }}
 {{- $_ := set $x "stringData" (merge (dict "config.yaml" (toYaml $.Values.settings)) $.Values.files) }}
+{{- $secret = $x }}
 {{- else if and (eq $x.kind "Service") (get ($.Values.serviceMonitor | default dict) "enabled") }}
 {{- $_ := set $x.metadata "labels" (dict "app" "gpupool") }}
 {{- else if eq $x.kind "StatefulSet" }}
@@ -79,6 +82,7 @@
 {{- $_ := set $pod "volumes" (list (dict "name" "settings" "projected" (dict "sources" (prepend . (dict "secret" (dict "name" "settings")))))) }}
 {{- end }}
 {{- with $.Values.podOverlay }}{{ include "gpupool.overlay" (list $x.spec.template .) }}{{ end }}
+{{- $server = $x.spec.template.spec }}
 {{- if ne (int $.Values.replicas) 1 }}{{ $_ := set $x.spec "replicas" (int $.Values.replicas) }}{{ end }}
 {{- $volume := (first $x.spec.volumeClaimTemplates).spec }}
 {{- $_ := set $volume.resources.requests "storage" $.Values.storage.size }}
@@ -90,3 +94,4 @@
 {{- end }}
 {{- end }}
 {{- end }}
+{{- include "gpupool.check" (list $secret $server) }}

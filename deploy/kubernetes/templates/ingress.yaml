@@ -19,5 +19,9 @@ spec:
   {{- end }}
   rules:
   - host: {{ quote .host }}
-    http: {paths: [{path: /, pathType: Prefix, backend: {service: {name: gpupool, port: {name: api}}}}]}
+    http:
+      paths:
+      {{- range include "gpupool.paths" . | fromJsonArray }}
+      - {path: {{ .path }}, pathType: {{ .type }}, backend: {service: {name: {{ include "gpupool.backend" $ }}, port: {name: api}}}}
+      {{- end }}
 {{- end }}{{ end }}

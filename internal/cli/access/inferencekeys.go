@@ -3,6 +3,7 @@ package access
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -11,6 +12,7 @@ import (
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 	"github.com/gpupool/gpupool/internal/input"
+	"github.com/gpupool/gpupool/internal/lazyregexp"
 )
 
 func (a *app) importKey(ctx context.Context, api *client.Client, spec apitype.TokenSpec, path string) (err error) {
@@ -24,7 +26,10 @@ func (a *app) importKey(ctx context.Context, api *client.Client, spec apitype.To
 	if err := cmp.Or(err, keyErr, expandDays(&spec.ExpiresIn)); err != nil {
 		return err
 	}
-	if spec.Key = strings.TrimSpace(key); spec.Key == "" {
+	if spec.Key, err = keyIn(key); err != nil {
+		return cmdenv.Usagef("--key-file %s: %s", path, err)
+	}
+	if spec.Key == "" {
 		return cmdenv.Usagef("--key-file %s is empty: expected the API key that your clients use", path)
 	}
 	t, err := api.MakeToken(ctx, spec)
@@ -32,6 +37,34 @@ func (a *app) importKey(ctx context.Context, api *client.Client, spec apitype.To
 		return err
 	}
 	return a.PrintResult(t.TokenInfo, "imported as %s; it expires %s", describeToken(t.TokenInfo), expiryText(t.TokenInfo))
+}
+
+// assignment matches the start of NAME=key in an environment file. A key in base64 has = only at its end.
+var assignment = lazyregexp.New(`^(export\s+)?[A-Za-z_][A-Za-z0-9_]*\s*=\s*([^=\s].*)$`)
+
+// keyIn returns the key of a file that has it bare, in quotes, or as NAME=key. Its errors never include the key.
+func keyIn(text string) (string, error) {
+	var lines []string
+	for line := range strings.Lines(text) {
+		if line = strings.TrimSpace(line); line != "" && !strings.HasPrefix(line, "# ") {
+			lines = append(lines, line)
+		}
+	}
+	if len(lines) > 1 {
+		return "", fmt.Errorf("expected one key, got %d lines: keep only the line with the key", len(lines))
+	}
+	key := strings.Join(lines, "")
+	if match := assignment().FindStringSubmatch(key); match != nil {
+		key = match[2]
+	}
+	key, _, _ = strings.Cut(key, " #") // a comment
+	key = strings.TrimSpace(key)
+	for _, quote := range []string{`"`, "'"} {
+		if len(key) >= 2 && strings.HasPrefix(key, quote) && strings.HasSuffix(key, quote) {
+			return key[1 : len(key)-1], nil
+		}
+	}
+	return key, nil
 }
 
 func (a *app) tokenSet() *cobra.Command {

@@ -33,7 +33,9 @@ func (a *app) quotaCmd() *cobra.Command {
   gpupool quota set vision --gpus 4                   at most 4 GPUs at once
   gpupool quota set vision --guarantee 4 --limit 8    4 guaranteed, and up to 4 more if free
   gpupool quota set vision --limit-model H100=2 --limit-cpus 64 --limit-memory 512GiB
-  gpupool quota set vision --limit none`,
+  gpupool quota set vision --limit none
+  gpupool quota set '*' --limit 2                     for all who have no quota of their own
+  gpupool quota set guests --limit-model '*=0'        no GPUs at all`,
 		RunE: a.WithClient(a.showQuotas),
 	}
 	c.AddCommand(a.quotaSetCmd())
@@ -80,7 +82,7 @@ func (a *app) quotaSetCmd() *cobra.Command {
 		Short: "Set a tenant's quotas, creating the tenant if it does not exist",
 		Args:  cobra.ExactArgs(1),
 	}
-	flags := newQuotaFlags(c)
+	flags := a.newQuotaFlags(c)
 	c.RunE = a.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
 		if !anyChanged(c, "limit", "guarantee", "limit-model", "limit-cpus", "limit-memory", "max-waiting", "max-running", "weight") {
 			return cmdenv.Usagef("nothing to set: give --limit, --guarantee, --max-waiting, --max-running or --weight, or --limit-model, --limit-cpus or --limit-memory")
@@ -105,6 +107,9 @@ func (a *app) quotaSetCmd() *cobra.Command {
 			if flags.none["guarantee"] {
 				guarantee = "none, so the floor follows the traffic"
 			}
+		}
+		if t.Name == work.TenantDefaultsName {
+			return a.PrintResult(t, "tenants without a quota of their own now have: quota limit %s, guaranteed quota %s", limits, guarantee)
 		}
 		return a.PrintResult(t, "tenant %s %s: quota limit %s, guaranteed quota %s", t.Name, action, limits, guarantee)
 	})
@@ -151,20 +156,21 @@ func quotaText(gpus float64) string {
 
 // quotaFlags are the flags that change a tenant's quotas.
 type quotaFlags struct {
-	cmd    *cobra.Command
-	spec   apitype.TenantSpec
-	models map[string]string
-	cpus   float64
-	memory string
-	none   map[string]bool // the flags whose value is the word none
+	cmd      *cobra.Command
+	warnings io.Writer
+	spec     apitype.TenantSpec
+	models   map[string]string
+	cpus     float64
+	memory   string
+	none     map[string]bool // the flags whose value is the word none
 }
 
-func newQuotaFlags(c *cobra.Command) *quotaFlags {
-	q, f := &quotaFlags{cmd: c, none: map[string]bool{}}, c.Flags()
+func (a *app) newQuotaFlags(c *cobra.Command) *quotaFlags {
+	q, f := &quotaFlags{cmd: c, warnings: a.Err, none: map[string]bool{}}, c.Flags()
 	f.Float64Var(&q.spec.LimitGPUs, "limit", 0, "quota limit: most GPUs held at once, or none")
 	f.Float64Var(&q.spec.Guarantee, "guarantee", 0, "guaranteed quota in GPUs: lent while unused, reclaimed by preemption")
 	f.StringToStringVar(&q.models, "limit-model", nil,
-		"quota limit on a GPU model or family, such as H100=2; T4=0 forbids it, H100=none lifts it")
+		"quota limit on a GPU model or family, such as H100=2; T4=0 forbids it, *=0 all GPUs, H100=none lifts it")
 	f.Float64Var(&q.cpus, "limit-cpus", 0, "most CPUs requested at once, or none")
 	f.StringVar(&q.memory, "limit-memory", "", "most host memory requested at once, such as 512GiB, or none")
 	f.IntVar(&q.spec.MaxWaiting, "max-waiting", 0, "most queued tasks, or none")
@@ -201,6 +207,13 @@ func (q *quotaFlags) put(ctx context.Context, api *client.Client, name string, c
 	setIfGiven(q.cmd, "max-waiting", &spec.MaxWaiting, q.spec.MaxWaiting)
 	setIfGiven(q.cmd, "max-running", &spec.MaxRunning, q.spec.MaxRunning)
 	setIfGiven(q.cmd, "weight", &spec.Weight, q.spec.Weight)
+	for flag, value := range map[string]float64{ // map order is irrelevant: each warning stands alone
+		"limit": spec.LimitGPUs, "limit-cpus": q.cpus, "max-running": float64(spec.MaxRunning), "max-waiting": float64(spec.MaxWaiting),
+	} {
+		if q.cmd.Flags().Changed(flag) && value == 0 && !q.none[flag] {
+			printWarnings(q.warnings, fmt.Sprintf("--%s 0 means no limit. To forbid GPUs, give --limit-model '%s=0'", flag, work.AnyModel))
+		}
+	}
 	if f := q.cmd.Flag("guarantee"); f.Changed && name == work.ModelsTenant && spec.Guarantee == 0 {
 		spec.ZeroGuarantee = new(!q.none[f.Name]) // The word none restores the default floor.
 	}

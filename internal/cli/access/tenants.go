@@ -78,6 +78,9 @@ func (a *app) tenantTable(w io.Writer, tenants []apitype.Tenant, _ bool) {
 	}
 	format.Table(w, head, rows)
 	for _, t := range tenants {
+		if t.Problem != "" {
+			fmt.Fprintf(w, "\n%s keeps its earlier quotas, because its entry was refused: %s\n", t.Name, format.Printable(t.Problem))
+		}
 		if t.FloorGPUs > 0 {
 			fmt.Fprintf(w, "\n%s have a floor of %s\n", t.Name, quotaText(float64(t.FloorGPUs)))
 		}
@@ -119,7 +122,7 @@ func (a *app) tenantCreateOrSetCmd(name, short string, create bool) *cobra.Comma
 			return a.PrintResult(t, "tenant %s updated", t.Name)
 		}),
 	}
-	flags = newQuotaFlags(c)
+	flags = a.newQuotaFlags(c)
 	if create {
 		expiresFlag(c, &expires)
 	}

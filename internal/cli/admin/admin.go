@@ -1,4 +1,4 @@
-// Package admin implements the commands that run on the server's machine: serve, doctor, service, config, backup,
+// Package admin implements the commands that run on the server's machine: serve, doctor, service, configCmd, backup,
 // restore and journal. They reach drivers and journals only through [Host].
 package admin
 
@@ -9,6 +9,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 	"github.com/gpupool/gpupool/internal/cli/doctor"
+	"github.com/gpupool/gpupool/internal/server/config"
 )
 
 // Host holds the operations on the server's machine. main injects them, so that this package links no driver, runner or
@@ -16,6 +17,8 @@ import (
 type Host struct {
 	// Serve runs the server until ctx ends.
 	Serve func(ctx context.Context, o ServeOptions) error
+	// CheckConfig fails if the server would not start, for a reason outside the text of its configuration.
+	CheckConfig func(ctx context.Context, c config.Config) error
 	// Doctor examines this machine.
 	Doctor func(ctx context.Context, o DoctorOptions) (doctor.Report, error)
 	// Journal performs an operation of the journal, backup or restore command.
@@ -38,19 +41,19 @@ type app struct {
 func (h Host) Commands(env *cmdenv.Env) []*cobra.Command {
 	a := &app{env, h}
 	service := a.serviceCmd()
-	config := a.configCmd()
+	configCmd := a.configCmd()
 	journal := a.journalCmd()
 	// The subcommands of earlier releases remain as hidden aliases. AliasOfParent runs the parent command with the
 	// named flag, so "config schema" means "config --schema". DetachAs takes its group apart, so it gets a fresh one.
 	service.AddCommand(cmdenv.Hidden(cmdenv.DetachAs(a.serviceCmd(), "remove", "uninstall"), a.serviceStatusAlias())...)
-	config.AddCommand(preferExistingFile(cmdenv.Hidden(
-		cmdenv.AliasOfParent(config, "check FILE", cobra.ExactArgs(1)),
-		cmdenv.AliasOfParent(config, "example", cobra.NoArgs),
-		cmdenv.AliasOfParent(config, "schema", cobra.NoArgs, "schema"),
-		a.rulesAlias(config)))...)
+	configCmd.AddCommand(preferExistingFile(cmdenv.Hidden(
+		cmdenv.AliasOfParent(configCmd, "check FILE", cobra.ExactArgs(1)),
+		cmdenv.AliasOfParent(configCmd, "example", cobra.NoArgs),
+		cmdenv.AliasOfParent(configCmd, "schema", cobra.NoArgs, "schema"),
+		a.rulesAlias(configCmd)))...)
 	journal.AddCommand(preferExistingFile(cmdenv.Hidden(
 		cmdenv.AliasOfParent(journal, "verify [ADDRESS]", cobra.MaximumNArgs(1)),
 		cmdenv.AliasOfParent(journal, "inspect [ADDRESS]", cobra.MaximumNArgs(1), "facts"),
 		a.compactAlias()))...)
-	return []*cobra.Command{a.serveCmd(), a.doctorCmd(), service, config, a.backupCmd(), a.restoreCmd(), journal}
+	return []*cobra.Command{a.serveCmd(), a.doctorCmd(), service, configCmd, a.backupCmd(), a.restoreCmd(), journal}
 }

@@ -41,9 +41,9 @@ func preferExistingFile(aliases []*cobra.Command) []*cobra.Command {
 // but does not affect the output.
 func (a *app) rulesAlias(config *cobra.Command) *cobra.Command {
 	c := cmdenv.AliasOfParent(config, "rules [FILE]", cobra.MaximumNArgs(1), "rules")
-	c.PreRunE = func(_ *cobra.Command, args []string) (err error) {
+	c.PreRunE = func(c *cobra.Command, args []string) (err error) {
 		if len(args) > 0 {
-			_, err = a.loadConfig(args[0])
+			_, err = a.checkConfig(c.Context(), args[0])
 		}
 		return err
 	}

@@ -1,6 +1,8 @@
 package admin
 
 import (
+	"context"
+	"errors"
 	"io"
 
 	"github.com/goccy/go-yaml"
@@ -18,7 +20,7 @@ func (a *app) configCmd() *cobra.Command {
   gpupool config gpupool.yaml         validate a file
   gpupool config --rules >/etc/prometheus/gpupool.rules.yml`,
 		Args: cobra.MaximumNArgs(1),
-		RunE: func(_ *cobra.Command, args []string) error {
+		RunE: func(c *cobra.Command, args []string) error {
 			switch {
 			case schema:
 				b, err := config.Schema()
@@ -31,7 +33,7 @@ func (a *app) configCmd() *cobra.Command {
 			case len(args) == 0:
 				return a.printDocument(config.Example())
 			}
-			cfg, err := a.loadConfig(args[0])
+			cfg, err := a.checkConfig(c.Context(), args[0])
 			if err != nil {
 				return err
 			}
@@ -44,10 +46,22 @@ func (a *app) configCmd() *cobra.Command {
 	return c
 }
 
-// loadConfig reads a configuration file and prints its warnings.
+// checkConfig fails with all that a server would refuse: the file, entries of its lists, or files that it names.
+func (a *app) checkConfig(ctx context.Context, path string) (config.Config, error) {
+	cfg, err := a.loadConfig(path)
+	if err != nil {
+		return cfg, err
+	}
+	if a.CheckConfig != nil {
+		err = a.CheckConfig(ctx, cfg)
+	}
+	return cfg, errors.Join(cfg.Refused.Err(), err)
+}
+
+// loadConfig reads a configuration file as the server does, and prints its warnings.
 func (a *app) loadConfig(path string) (config.Config, error) {
-	cfg, err := config.Load(path)
-	for _, w := range cfg.Warnings() {
+	cfg, err := config.LoadValid(path)
+	for _, w := range cfg.Warnings {
 		a.PrintErrf("gpupool: warning: %s: %s\n", path, w)
 	}
 	return cfg, err

@@ -48,6 +48,7 @@ func (s *serveFlags) options(c *cobra.Command, a *app) (ServeOptions, error) {
 			return ServeOptions{}, err
 		}
 	}
+	fromFile := cfg
 	// The flags are bound to fields of s.Config. Replace it with cfg, and then put the given flags back on top.
 	reapplyFlags(c, func() { s.Config = cfg })
 	cfg = s.Config
@@ -65,7 +66,7 @@ func (s *serveFlags) options(c *cobra.Command, a *app) (ServeOptions, error) {
 	if cfg.Server.Socket == "" {
 		cfg.Server.Socket = datadir.SocketPath(cfg.Server.Data, explicitDataDir)
 	}
-	o := ServeOptions{Config: cfg, Version: a.Version, Verbose: s.verbose, Err: a.Err}
+	o := ServeOptions{Config: cfg, File: fromFile, Version: a.Version, Verbose: s.verbose, Err: a.Err}
 	o.ConfigFile = s.file
 	o.Reload = func() (config.Config, error) {
 		// An editor on a full disk leaves an empty file, which would remove every quota and model.
@@ -147,6 +148,7 @@ func adminTokenFile(data string) string {
 // ServeOptions are the configuration of serve, and its callbacks.
 type ServeOptions struct {
 	Config  config.Config
+	File    config.Config // Config without the flags
 	Version string
 	Verbose bool
 	Ready   func(url, data, hardware string) // called once the API answers

@@ -184,7 +184,7 @@ func acquireLeadership(ctx context.Context, j *redis.Journal) error {
 	}
 	leadCtx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
-	if _, err := j.Campaign(leadCtx, "gpupool-journal"); err != nil {
+	if _, err := j.Campaign(leadCtx, journal.Tool); err != nil {
 		if errors.Is(err, context.DeadlineExceeded) {
 			return errors.New("another server became leader of this journal in the meantime: stop all servers first")
 		}

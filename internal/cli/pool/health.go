@@ -19,6 +19,7 @@ import (
 // healthStates are the values of --health.
 var healthStates = []string{
 	string(gpu.HealthOK),
+	apitype.HealthUnreachable,
 	string(gpu.HealthSuspect),
 	string(gpu.HealthCordoned),
 	string(gpu.HealthDraining),

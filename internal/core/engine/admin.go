@@ -1,10 +1,12 @@
 package engine
 
 import (
+	"maps"
 	"path"
 	"reflect"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/gpupool/gpupool/internal/core/engine/booking"
 	"github.com/gpupool/gpupool/internal/core/engine/quota"
@@ -60,6 +62,8 @@ func (am *admin) setPools(pools []work.Pool) error {
 	if err := validatePools(pools); err != nil {
 		return err
 	}
+
+	defer am.spareStartedTasks(am.limitsOfStartedTasks())
 
 	// ConfigPosition is a pool's position in the list, from 1, or work.PoolRemoved if it is no longer listed.
 	updated, configured := slices.Clone(pools), map[string]bool{}
@@ -119,6 +123,30 @@ func (am *admin) setPools(pools []work.Pool) error {
 		}
 	}
 	return nil
+}
+
+// SparedBy is the actor of a SpecChanged that exempts a task from its pool's new time limit.
+const SparedBy = "a change of the pool's time limit"
+
+func (am *admin) limitsOfStartedTasks() map[work.TaskID]time.Duration {
+	limits := map[work.TaskID]time.Duration{}
+	for id, t := range am.tasks { // map order is irrelevant: the result is a map
+		if !t.HasEnded() && (t.StartedAt != 0 || t.lease != nil) {
+			limits[id] = t.RunTimeLimit()
+		}
+	}
+	return limits
+}
+
+// spareStartedTasks gives tasks their earlier time limits back where their pool's is now shorter, as Slurm does.
+func (am *admin) spareStartedTasks(before map[work.TaskID]time.Duration) {
+	for _, id := range slices.Sorted(maps.Keys(before)) {
+		if t := am.tasks[id]; longerLimit(before[id], t.RunTimeLimit()) {
+			change := specChangeFromCurrent(t, "")
+			change.MaxRuntime, change.RuntimeLimitExempt, change.By = before[id], true, SparedBy
+			am.emit(change)
+		}
+	}
 }
 
 // poolFor is the first pool with a pattern that matches the host, or else the first without patterns.

@@ -135,7 +135,7 @@ func (ad *admission) checkFeasible(s *work.Spec) error {
 		if s.AwaitsHost {
 			return nil
 		}
-		return ad.cluster.InfeasibleError(p.Name, r)
+		return ad.cluster.InfeasibleError(p.Name, r, s.AdoptedWorkload != "")
 	}
 	return cmp.Or(ad.checkHostShare(p, s), ad.checkLatencyReserve(p, s))
 }

@@ -214,6 +214,7 @@ type Verdict struct {
 	Remedy string
 
 	ForeignMiB int64
+	External   bool
 }
 
 // Fault is a GPU error caused by a task's process; see driver.Fault.

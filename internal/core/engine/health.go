@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/gpupool/gpupool/internal/core/engine/inventory"
 	"github.com/gpupool/gpupool/internal/core/gpu"
 	"github.com/gpupool/gpupool/internal/core/work"
 )
@@ -68,16 +69,20 @@ func (hw *hardware) syncVerdict(n int, v Verdict, driver string) {
 	if d := hw.inventory.Health(n).DriverVerdict; d != nil {
 		previous = *d
 	}
-	if previous.Action == v.Action && previous.Reason == v.Reason && previous.Remedy == v.Remedy && previous.ForeignMiB == v.ForeignMiB {
+	if v.External {
+		driver = inventory.ByCluster
+	}
+	next := VerdictRecord{Action: v.Action, Reason: v.Reason, By: driver, Remedy: v.Remedy, At: previous.At, ForeignMiB: v.ForeignMiB}
+	if next == previous || v.Action == gpu.VerdictNone && previous.Action == gpu.VerdictNone {
 		return
 	}
 	hw.quarantine.updateHealth(n, func(x *GPUHealthChanged) {
 		x.DriverVerdict = nil
 		if v.Action != gpu.VerdictNone {
-			x.DriverVerdict = &VerdictRecord{Action: v.Action, Reason: v.Reason, By: driver, Remedy: v.Remedy, At: hw.now, ForeignMiB: v.ForeignMiB}
-			if v.Action == previous.Action {
-				x.DriverVerdict.At = previous.At
+			if v.Action != previous.Action {
+				next.At = hw.now
 			}
+			x.DriverVerdict = &next
 		}
 		if v.Action == gpu.VerdictBroken { // this supersedes a quarantine
 			x.AllocFailures = 0
@@ -140,7 +145,8 @@ func (hw *hardware) reconcileGPU(n int) {
 // movesItsModels reports whether a lease may stay on the draining GPU n. If the GPU is healthy, the model endpoint
 // moves a worker's models first, and then ends the worker.
 func (hw *hardware) movesItsModels(l *Lease, n int) bool {
-	return l.task.IsModelWorker() && l.task.State == work.StateRunning && hw.inventory.Health(n).DriverVerdict == nil
+	isHealthy := hw.inventory.Health(n).DriverVerdict == nil || hw.inventory.ForeignMiB(n) > 0 // Another program is no fault.
+	return l.task.IsModelWorker() && l.task.State == work.StateRunning && isHealthy
 }
 
 // drainLease evicts a lease from a draining GPU. If Config.AllocRetries GPUs in a row have failed while running the
@@ -249,4 +255,10 @@ func (t *Task) describeFaults() string {
 		return fmt.Sprintf("its program caused %s on GPU %d at %s", t.Fault, t.Fault.GPU, t.Fault.At.Text())
 	}
 	return fmt.Sprintf("its program caused %d faults, most recently %s on GPU %d at %s", t.Faults, t.Fault, t.Fault.GPU, t.Fault.At.Text())
+}
+
+// HasExternalVerdict reports whether the driver's verdict on a GPU has a cause other than a fault.
+func (e *Engine) HasExternalVerdict(n int) bool {
+	v := e.inventory.Health(n).DriverVerdict
+	return v != nil && (v.By == inventory.ByCluster || v.ForeignMiB > 0)
 }

@@ -11,10 +11,14 @@ import (
 
 // ConfigureTenants atomically applies the tenants in the configuration file. The entry named work.TenantDefaultsName
 // holds the default quotas for new tenants. A tenant that is no longer listed reverts to the defaults. Unlisted tenants
-// that were set through the API are not changed.
+// that were set through the API are not changed, and neither are defaults that were.
 type ConfigureTenants struct {
 	Tenants       []work.Tenant
 	UserLimitGPUs float64 // default quota limit of a Unix user's tenant; 0 means the general default
+
+	// Refused names the file's bad entries, whose tenants stay as they are. The empty name stands for all that are
+	// not listed.
+	Refused []string
 }
 
 func (ev ConfigureTenants) apply(e *Engine) { e.out.Err = e.admin.configureTenants(ev) }
@@ -31,20 +35,19 @@ func (am *admin) configureTenants(ev ConfigureTenants) error {
 			defaults = t
 		}
 	}
-	if !sameTenant(defaults, am.quota.Defaults()) {
+	kept := func(name string) bool {
+		return !listed[name] && (slices.Contains(ev.Refused, name) || slices.Contains(ev.Refused, ""))
+	}
+	adminsDefaults := !listed[work.TenantDefaultsName] && am.quota.Defaults().Source == work.FromAdmin
+	if !adminsDefaults && !kept(work.TenantDefaultsName) && !sameTenant(defaults, am.quota.Defaults()) {
 		am.emit(DefaultsSet{Defaults: defaults})
 	}
 
 	// Apply the current defaults to the tenants that were dropped from the configuration, now or earlier.
 	for _, old := range am.quota.Tenants() {
-		if !listed[old.Name] && (old.Source == work.FromConfig || old.Source == work.FromDefaults) {
-			var limit float64
-			if old.Owner != "" { // The tenant was created for a Unix user or group.
-				limit = ev.UserLimitGPUs
-			}
-			t := am.quota.WithDefaults(work.Tenant{Name: old.Name, Owner: old.Owner, LimitGPUs: limit})
-			t.Source = work.FromDefaults
-			am.storeTenant(t)
+		dropped := old.Source == work.FromConfig && !kept(old.Name)
+		if !listed[old.Name] && (dropped || old.Source == work.FromDefaults) {
+			am.followDefaults(old, ev.UserLimitGPUs)
 		}
 	}
 	for _, t := range ev.Tenants {
@@ -52,8 +55,55 @@ func (am *admin) configureTenants(ev ConfigureTenants) error {
 			t.Owner = old.Owner
 		}
 		t.Source = work.FromConfig
+		// A namespace has one tenant, so it stays with one whose entry was refused.
+		t.Namespaces = slices.DeleteFunc(slices.Clone(t.Namespaces), func(namespace string) bool {
+			holder := am.quota.Tenant(am.quota.TenantOf(namespace))
+			return holder != nil && kept(holder.Name) && slices.Contains(holder.Namespaces, namespace)
+		})
 		if t.Name != work.TenantDefaultsName {
 			am.storeTenant(t)
+		}
+	}
+	return nil
+}
+
+// followDefaults replaces a tenant's quotas with the defaults, whose later changes it then follows too.
+func (am *admin) followDefaults(old work.Tenant, userLimitGPUs float64) {
+	var limit float64
+	if old.Owner != "" { // The tenant was created for a Unix user or group.
+		limit = userLimitGPUs
+	}
+	t := am.quota.WithDefaults(work.Tenant{Name: old.Name, Owner: old.Owner, LimitGPUs: limit})
+	t.Source = work.FromDefaults
+	am.storeTenant(t)
+}
+
+// SetDefaults sets the default quotas, and applies them to every tenant that has none of its own.
+type SetDefaults struct {
+	Defaults      work.Tenant
+	UserLimitGPUs float64 // see ConfigureTenants
+}
+
+func (ev SetDefaults) apply(e *Engine) { e.out.Err = e.admin.setDefaults(ev) }
+
+func (am *admin) setDefaults(ev SetDefaults) error {
+	defaults, old := ev.Defaults, am.quota.Defaults()
+	defaults.Name, defaults.Source = work.TenantDefaultsName, old.Source
+	if err := quota.Validate(defaults); err != nil {
+		return err
+	}
+	switch inFile := old.Name != "" && old.Source != work.FromAdmin; {
+	case sameTenant(defaults, old):
+	case inFile: // The next reload would undo the change.
+		return work.Conflictf(`the defaults are the tenant "*" of the server's configuration file: change them there, and send the server ` +
+			"SIGHUP. With the file's own values, this command applies them to the existing tenants")
+	default:
+		defaults.Source = work.FromAdmin
+		am.emit(DefaultsSet{Defaults: defaults})
+	}
+	for _, t := range am.quota.Tenants() {
+		if t.Source == work.FromDefaults || t.HasNoQuota() {
+			am.followDefaults(t, ev.UserLimitGPUs)
 		}
 	}
 	return nil
@@ -145,3 +195,6 @@ func (am *admin) removeTenant(name string) error {
 	am.emit(TenantRemoved{Name: name})
 	return nil
 }
+
+// TenantDefaults returns the default quotas.
+func (e *Engine) TenantDefaults() work.Tenant { return e.admin.quota.Defaults() }

@@ -129,8 +129,9 @@ func (c *Cluster) describeShapes(pool string, onlyUsable bool) string {
 	return strings.Join(out, "; ")
 }
 
-// InfeasibleError returns the error for a request that could never fit on the pool's known hosts.
-func (c *Cluster) InfeasibleError(pool string, r work.Request) error {
+// InfeasibleError returns the error for a request that could never fit on the pool's known hosts. isPod says that
+// it comes from a manifest, whose author has no flags to change.
+func (c *Cluster) InfeasibleError(pool string, r work.Request, isPod bool) error {
 	maxPerHost, total := 0, 0 // GPUs in one host, and in the pool
 	for _, s := range c.lookupPool(pool).shapes {
 		maxPerHost = max(maxPerHost, s.gpusPerHost())
@@ -152,6 +153,9 @@ func (c *Cluster) InfeasibleError(pool string, r work.Request) error {
 	case r.GPUs <= maxPerHost: // The number of GPUs is not the problem.
 	case r.GPUs <= total && r.MemberCount() == 1:
 		advice = "request fewer GPUs on each host, or spread them over hosts with --members"
+		if isPod {
+			advice = "request fewer GPUs for each pod, and use more pods"
+		}
 	default:
 		advice = "request fewer GPUs, or use another pool"
 	}

@@ -25,22 +25,35 @@ type Tenant struct {
 	Source     TenantSource `json:"source,omitempty"`
 }
 
+// HasNoQuota reports whether nobody has set a quota for the tenant, and it does not follow the defaults either.
+func (t Tenant) HasNoQuota() bool {
+	limits := t.LimitGPUs + float64(t.LimitCPUMilli+t.LimitMemMiB) + float64(t.MaxWaiting+t.MaxRunning+len(t.LimitModels))
+	return t.Source == "" && t.Name != ModelsTenant && limits+t.GuaranteeGPUs+t.Weight == 0
+}
+
 // TenantSource says where a tenant's quotas come from. It is empty for those set through the API.
 type TenantSource string
 
 // The sources of quotas.
 const (
 	FromConfig   TenantSource = "config"   // its entry in the configuration, which the API cannot change
-	FromDefaults TenantSource = "defaults" // the configuration's defaults, whose changes it follows
+	FromDefaults TenantSource = "defaults" // the defaults, whose changes it follows
 	FromServer   TenantSource = "server"   // an internal tenant created by the server; the defaults do not apply
+	FromAdmin    TenantSource = "admin"    // only of the defaults: they were set through the API, not in the file
 )
 
 // TenantDefaultsName is the name of the configuration's entry that holds the defaults for new tenants.
 const TenantDefaultsName = "*"
 
+// AnyModel stands for all GPU models. As a key of Tenant.LimitModels, it can forbid GPUs.
+const AnyModel = "*"
+
 // MatchesModel reports whether a name stands for the GPU model with this key: it is the key or its family, in any
 // letter case. "H100" stands for H100-80GB and for its MIG layouts, but "A10" does not stand for A100-40GB.
 func MatchesModel(name, key string) bool {
+	if name == AnyModel {
+		return true
+	}
 	name = strings.ReplaceAll(name, "_", "-")
 	return len(key) >= len(name) && strings.EqualFold(key[:len(name)], name) && (len(key) == len(name) || key[len(name)] == '-')
 }

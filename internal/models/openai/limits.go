@@ -52,6 +52,8 @@ type tenantLoad struct {
 
 // keyLoad is what a key has left of its limits.
 type keyLoad struct {
+	requestsPerMinute, tokensPerMinute int // the limits that the buckets were made for
+
 	requests *rate.Limiter
 	tokens   *tokenBudget
 }
@@ -120,14 +122,7 @@ func (l *Limits) admit(c Caller, now time.Time) (*admission, error) {
 	if l.MaxOpen > 0 && load.open.count >= tenantFactor*l.MaxOpen {
 		return nil, tooMany("tenant %s has %d open requests, which is its limit", tenant, load.open.count)
 	}
-	key, known := l.keys[c.Key]
-	if !known && c.RequestsPerMinute+c.TokensPerMinute > 0 {
-		key = keyLoad{
-			perMinute(float64(c.RequestsPerMinute)),
-			newBudget(float64(c.TokensPerMinute), "this key has exceeded its limit of %d tokens per minute", c.TokensPerMinute),
-		}
-		l.keys[c.Key] = key
-	}
+	key := l.loadOfKey(c)
 	a := &admission{limits: l, laneID: laneID{tenant: tenant, key: c.Key}, load: load}
 	a.budgets = slices.DeleteFunc([]*tokenBudget{load.tokens, key.tokens}, func(b *tokenBudget) bool { return b == nil })
 	// A batch may queue behind its own requests. reserveTokens refuses whatever turns out to be no backlog.
@@ -143,6 +138,25 @@ func (l *Limits) admit(c Caller, now time.Time) (*admission, error) {
 	load.byKey[c.Key] = cmp.Or(load.byKey[c.Key], &openRequests{})
 	a.add(openRequests{count: 1})
 	return a, nil
+}
+
+// loadOfKey returns a key's buckets. A limit that has changed gets a full one, as it would on a new server. The caller
+// holds the lock.
+func (l *Limits) loadOfKey(c Caller) keyLoad {
+	key := l.keys[c.Key]
+	if key.requestsPerMinute != c.RequestsPerMinute {
+		key.requestsPerMinute, key.requests = c.RequestsPerMinute, perMinute(float64(c.RequestsPerMinute))
+	}
+	if key.tokensPerMinute != c.TokensPerMinute {
+		key.tokensPerMinute = c.TokensPerMinute
+		key.tokens = newBudget(float64(c.TokensPerMinute), "this key has exceeded its limit of %d tokens per minute", c.TokensPerMinute)
+	}
+	if key == (keyLoad{}) {
+		delete(l.keys, c.Key)
+	} else {
+		l.keys[c.Key] = key
+	}
+	return key
 }
 
 func (a *admission) add(x openRequests) {

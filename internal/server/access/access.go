@@ -5,6 +5,7 @@ package access
 import (
 	"context"
 	"crypto/tls"
+	"errors"
 	"fmt"
 	"log/slog"
 	"net"
@@ -50,6 +51,33 @@ func Open(c config.Config, log *slog.Logger) (*Access, error) {
 	if a.admin, err = openAdminFile(c.DataPath(datadir.AdminToken)); err != nil {
 		return nil, err
 	}
+	if err := a.loadCertificates(); err != nil {
+		return nil, err
+	}
+	if c.Audit.Enabled {
+		a.audit, err = audit.Open(c.DataPath("audit"), audit.Options{
+			MaxMiB: int(c.Audit.Size),
+			Files:  c.Audit.Files,
+			Log:    log,
+		})
+	}
+	return a, err
+}
+
+// Check fails if a certificate or key that the configuration names cannot be used, or if its address needs TLS and has
+// none. It changes nothing.
+func Check(c config.Config) error {
+	a := &Access{config: c, log: slog.New(slog.DiscardHandler)}
+	_, keyErr := journalCipher(c.Journal)
+	err := a.loadCertificates()
+	if addr, resolveErr := net.ResolveTCPAddr("tcp", c.Server.Listen); err == nil && resolveErr == nil {
+		err = a.CheckListenAddr(addr)
+	}
+	return errors.Join(keyErr, err)
+}
+
+func (a *Access) loadCertificates() (err error) {
+	c := a.config
 	if o := c.Auth.OIDC; o.Issuer != "" {
 		a.oidc, err = auth.NewOIDC(auth.OIDCOptions{
 			Issuer:      o.Issuer,
@@ -62,7 +90,7 @@ func Open(c config.Config, log *slog.Logger) (*Access, error) {
 			Groups:      auth.Groups{Admins: o.Admins, Operators: o.Operators, Viewers: o.Viewers},
 		})
 		if err != nil {
-			return nil, err
+			return err
 		}
 	}
 	if t := c.Server.TLS; t.Enabled() {
@@ -72,21 +100,11 @@ func Open(c config.Config, log *slog.Logger) (*Access, error) {
 			Key:           t.Key,
 			ClientCA:      t.ClientCA,
 			MinVersion:    minVersion,
-			Log:           log,
+			Log:           a.log,
 			CheckInterval: tlsCheckInterval,
 		})
-		if err != nil {
-			return nil, err
-		}
 	}
-	if c.Audit.Enabled {
-		a.audit, err = audit.Open(c.DataPath("audit"), audit.Options{
-			MaxMiB: int(c.Audit.Size),
-			Files:  c.Audit.Files,
-			Log:    log,
-		})
-	}
-	return a, err
+	return err
 }
 
 // Secrets returns the secret store in the data directory.

@@ -26,20 +26,27 @@ func SharedSecrets(c config.Config, j journal.Journal) (secrets.Store, error) {
 	if !shared {
 		return store, nil
 	}
-	sealed := sealedFiles{Files: files}
-	if path := c.Journal.EncryptionKeyFile; path != "" {
-		b, err := os.ReadFile(path)
+	aead, err := journalCipher(c.Journal)
+	if err == nil {
+		store.Mirror = sealedFiles{Files: files, aead: aead}
+	}
+	return store, err
+}
+
+// journalCipher reads the key of a shared journal's files. It returns nil if there is none.
+func journalCipher(j config.Journal) (aead cipher.AEAD, err error) {
+	if j.Shared() && j.EncryptionKeyFile != "" {
+		b, err := os.ReadFile(j.EncryptionKeyFile)
 		text := strings.TrimSpace(string(b))
 		if err != nil || len(text) < 32 {
-			return store, errors.Join(fmt.Errorf("journal.encryption_key_file: expected at least 32 characters in %s: create it with openssl rand -hex 32",
-				path), err)
+			return nil, errors.Join(fmt.Errorf("journal.encryption_key_file: expected at least 32 characters in %s: create it with openssl rand -hex 32",
+				j.EncryptionKeyFile), err)
 		}
 		key := sha256.Sum256([]byte(text))
-		block, _ := aes.NewCipher(key[:])                    // The key has a valid length.
-		sealed.aead, _ = cipher.NewGCMWithRandomNonce(block) // The block is AES.
+		block, _ := aes.NewCipher(key[:])             // The key has a valid length.
+		aead, _ = cipher.NewGCMWithRandomNonce(block) // The block is AES.
 	}
-	store.Mirror = sealed
-	return store, nil
+	return aead, nil
 }
 
 // sealedFiles encrypts files if there is a key. The first byte of each file records whether it is encrypted, so

@@ -69,6 +69,7 @@ type Config struct {
 	ReleaseShell    func(tenant, shell string) // releases the stored environment of a rejected submission
 	CanRunAsUsers   bool                       // tasks can run as users of this machine
 	PerGPU          work.Request               // default CPU and memory per GPU
+	RefusedTenants  func() map[string]error    // the bad entries of the configuration file, by name; optional
 	UserTenantLimit float64                    // GPU limit of tenants created for local users; 0 is unlimited
 }
 

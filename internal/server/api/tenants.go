@@ -3,18 +3,13 @@ package api
 import (
 	"cmp"
 	"context"
-	"fmt"
-	"maps"
 	"math"
-	"slices"
 	"strings"
 
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/engine"
 	"github.com/gpupool/gpupool/internal/core/work"
-	"github.com/gpupool/gpupool/internal/server/loop"
 	"github.com/gpupool/gpupool/internal/server/loop/query"
-	"github.com/gpupool/gpupool/internal/site/people"
 )
 
 // tenantAPI manages tenants and their secrets.
@@ -31,7 +26,7 @@ func (s *tenantAPI) routes() {
 	register(g, op{
 		id:      "put-tenant",
 		route:   "PUT /v1/tenants/{name}",
-		summary: "Create or update a tenant; its tokens are kept",
+		summary: "Create or update a tenant; its tokens are kept. The name * sets the defaults of all that have no quota of their own",
 	}, s.putTenant)
 	register(g, op{
 		id:      "delete-tenant",
@@ -48,6 +43,7 @@ type NamePath struct {
 
 func (s *tenantAPI) listTenants(ctx context.Context, in *NamesQuery) (*response[apitype.Page[apitype.Tenant]], error) {
 	items := s.Loop.Tenants(scopeOf(ctx), in.After)
+	s.addProblems(ctx, items)
 	return pageOf(items, in.Limit, func(t apitype.Tenant) string { return t.Name }), nil
 }
 
@@ -56,7 +52,11 @@ func unknownTenant(name string) error {
 }
 
 func (s *tenantAPI) getTenant(ctx context.Context, in *NamePath) (*response[apitype.Tenant], error) {
+	if in.Name == work.TenantDefaultsName && scopeOf(ctx).All {
+		return respond(s.defaults(), nil)
+	}
 	items := s.Loop.Tenants(query.Scope{Tenant: in.Name}, "")
+	s.addProblems(ctx, items)
 	if len(items) == 0 || !callerFrom(ctx).owns(in.Name) {
 		return nil, unknownTenant(in.Name)
 	}
@@ -64,13 +64,15 @@ func (s *tenantAPI) getTenant(ctx context.Context, in *NamePath) (*response[apit
 }
 
 func (s *tenantAPI) putTenant(ctx context.Context, in *struct {
-	Name string `path:"name" maxLength:"128" pattern:"^[A-Za-z0-9][A-Za-z0-9._-]*$" patternDescription:"letters, digits and . _ -, beginning with a letter or digit"`
+	Name string `path:"name" maxLength:"128" pattern:"^([A-Za-z0-9][A-Za-z0-9._-]*|[*])$" patternDescription:"letters, digits and . _ -, beginning with a letter or digit; or * for the defaults"`
 	Body apitype.TenantSpec
 }) (*response[apitype.Tenant], error) {
 	s.tenantMu.Lock()
 	defer s.tenantMu.Unlock()
 	old, exists := s.Loop.Auth().Tenants[in.Name]
-	if !exists { // An interrupted removal may have left secrets under this name.
+	if in.Name == work.TenantDefaultsName {
+		old = s.Loop.TenantDefaults()
+	} else if !exists { // An interrupted removal may have left secrets under this name.
 		if err := s.Secrets.RemoveAll(in.Name); err != nil {
 			return nil, err
 		}
@@ -96,7 +98,12 @@ func (s *tenantAPI) putTenant(ctx context.Context, in *struct {
 		t.LimitMemMiB = old.LimitMemMiB
 	}
 	warnings := QuotaWarnings(s.Loop, []work.Tenant{t})
-	if _, err := s.Loop.Apply(ctx, engine.SetTenant{Tenant: t}); err != nil {
+	var change engine.Event = engine.SetTenant{Tenant: t}
+	if in.Name == work.TenantDefaultsName {
+		change = engine.SetDefaults{Defaults: t, UserLimitGPUs: s.UserTenantLimit}
+		warnings = append(warnings, reachOfDefaults(s.Loop, t)...)
+	}
+	if _, err := s.Loop.Apply(ctx, change); err != nil {
 		return nil, err
 	}
 	out, err := s.getTenant(ctx, &NamePath{in.Name})
@@ -116,31 +123,35 @@ func (s *tenantAPI) deleteTenant(ctx context.Context, in *NamePath) (*struct{}, 
 	return nil, s.Secrets.RemoveAll(in.Name) // A later tenant of this name must not inherit them.
 }
 
-// QuotaWarnings describes likely typing errors in quotas that are about to be set: GPU models that no host has, and new
-// tenants that are named after no user or group. Neither is an error, since the hardware or the user may come later.
-func QuotaWarnings(l *loop.Loop, tenants []work.Tenant) (out []string) {
-	models := l.GPUModels()
-	known := slices.Sorted(maps.Keys(l.Auth().Tenants))
-	onKubernetes := l.OnKubernetes()
-	for _, t := range tenants {
-		for _, name := range slices.Sorted(maps.Keys(t.LimitModels)) {
-			if !slices.ContainsFunc(models, func(key string) bool { return work.MatchesModel(name, key) }) {
-				out = append(out, fmt.Sprintf("tenant %s has a limit on GPU model %q, which no host has; known models: %s",
-					t.Name, name, abbreviate(models)))
-			}
-		}
-		if t.Name != work.TenantDefaultsName && !onKubernetes && !slices.Contains(known, t.Name) && !people.Exists(t.Name) {
-			out = append(out, fmt.Sprintf("this machine has no user or group named %s, so only tokens can use that tenant; known tenants: %s; local users: %s",
-				t.Name, abbreviate(known), abbreviate(people.Logins())))
-		}
+// defaults describes the default quotas as a tenant. A weight of 0 means that they set none.
+func (s *tenantAPI) defaults() apitype.Tenant {
+	d := s.Loop.TenantDefaults()
+	out := apitype.Tenant{
+		Name:       work.TenantDefaultsName,
+		LimitGPUs:  d.LimitGPUs,
+		Guarantee:  d.GuaranteeGPUs,
+		MaxWaiting: d.MaxWaiting,
+		MaxRunning: d.MaxRunning,
+		Weight:     d.Weight,
+		Configured: d.Name != "" && d.Source != work.FromAdmin,
+	}
+	if len(d.LimitModels) > 0 || d.LimitCPUMilli+d.LimitMemMiB > 0 {
+		out.Limits = &apitype.Resources{Models: d.LimitModels, CPUs: float64(d.LimitCPUMilli) / 1000, MemoryMiB: d.LimitMemMiB}
+		out.Held = &apitype.Resources{}
 	}
 	return out
 }
 
-func abbreviate(names []string) string {
-	const maxNames = 20
-	if len(names) > maxNames {
-		return fmt.Sprintf("%s and %d more", strings.Join(names[:maxNames], ", "), len(names)-maxNames)
+// addProblems marks the tenants whose entries in the configuration file were refused. An error may name other tenants,
+// so only callers who see all get it.
+func (s *tenantAPI) addProblems(ctx context.Context, tenants []apitype.Tenant) {
+	if s.RefusedTenants == nil || !scopeOf(ctx).All {
+		return
 	}
-	return cmp.Or(strings.Join(names, ", "), "none")
+	refused := s.RefusedTenants()
+	for i, t := range tenants {
+		if err := refused[t.Name]; err != nil {
+			tenants[i].Problem = err.Error()
+		}
+	}
 }

@@ -29,6 +29,8 @@ type Config struct {
 	// OnlyLeaderWatchesSite makes followers forward log requests. The site is the machine or Kubernetes cluster that
 	// runs the tasks.
 	OnlyLeaderWatchesSite bool
+	// AwaitFirstLeader keeps this server from following or leading an empty journal.
+	AwaitFirstLeader bool
 
 	Open          func(context.Context) (*loop.Loop, error)                     // recovers the state from the journal
 	FetchSecrets  func(context.Context) error                                   // runs first after an election; on error, the server steps down
@@ -91,6 +93,9 @@ func (m *Member) Run(ctx context.Context) error {
 }
 
 func (m *Member) alternate(ctx context.Context) error {
+	if m.AwaitFirstLeader {
+		m.awaitFirstRecords(ctx)
+	}
 	for {
 		lost, err := m.follow(ctx)
 		if err := cmp.Or(ctx.Err(), err); err != nil {

@@ -24,6 +24,27 @@ func (m *Member) HasOtherLeader() bool {
 	return m.leaderLoop.Load() == nil && m.leaderURL.Load() != nil
 }
 
+// awaitFirstRecords returns once another server has begun the journal, or has imported one. Meanwhile this server is
+// ready, because a StatefulSet restarts its first pod only then. It holds model requests, whose keys it does not know.
+func (m *Member) awaitFirstRecords(ctx context.Context) {
+	const waiting = "the shared journal is empty: waiting for the first replica to begin it, or to import its own"
+	m.ReportRole(false /* isLeader */, 0, 0)
+	for logged := false; ; {
+		s, err := m.Journal.Status(ctx)
+		if err == nil && s.Last > 0 && s.Leader != journal.Tool {
+			return
+		}
+		if err == nil && !logged {
+			logged = true
+			m.Log.Info(waiting)
+			m.setHandler(leaderless(waiting))
+		}
+		if !sleep(ctx, pollInterval) {
+			return
+		}
+	}
+}
+
 // campaign blocks until this server holds the leader lease.
 func (m *Member) campaign(ctx context.Context) (lost <-chan struct{}, err error) {
 	staying, cancel := context.WithCancel(ctx)

@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/deploy/prometheus"
 	"github.com/gpupool/gpupool/internal/models/engine"
 )
 
@@ -23,6 +24,7 @@ func TestSchemaAgreesWithChart(t *testing.T) {
 	}
 	text := schema{"type": "string"}
 	mapping := schema{"type": "object"}
+	flag := schema{"type": "boolean"}
 	list := schema{"type": "array"}
 	values := closed(schema{
 		"image": text, "imagePullSecrets": list, "tolerations": list, "nodeSelector": mapping, "priorityClassName": text,
@@ -31,7 +33,9 @@ func TestSchemaAgreesWithChart(t *testing.T) {
 		"resources":      closed(schema{"requests": mapping, "limits": mapping, "claims": list}),
 		"files":          mapping,
 		"modelCache":     schema{"type": "object", "maxProperties": 1, "additionalProperties": mapping},
-		"ingress":        closed(schema{"host": text, "className": text, "tlsSecret": text, "annotations": mapping}),
+		"ingress":        closed(schema{"host": text, "className": text, "tlsSecret": text, "annotations": mapping, "modelsOnly": flag}),
+		"httpRoute":      closed(schema{"parentRefs": list, "hostnames": list, "modelsOnly": flag}),
+		"prometheusRule": closed(schema{"enabled": flag, "labels": mapping}),
 		"existingSecret": text, "modelSecret": text,
 		"podOverlay":     closed(schema{"metadata": mapping, "spec": mapping}),
 		"serviceMonitor": closed(schema{"enabled": schema{"type": "boolean"}, "labels": mapping}),
@@ -44,6 +48,12 @@ func TestSchemaAgreesWithChart(t *testing.T) {
 		t.Fatal(err)
 	}
 	golden(t, "../../../deploy/kubernetes/values.schema.json", strings.ReplaceAll(string(b), `"(?i)^`, "\n"+`"(?i)^`)+"\n")
+}
+
+// TestChartHasTheRules copies the Prometheus rules into the chart, since Helm reads no file outside it.
+func TestChartHasTheRules(t *testing.T) {
+	const header = "# Generated from deploy/prometheus by go test ./internal/server/config -update. Do not edit.\n"
+	golden(t, "../../../deploy/kubernetes/prometheus.rules", header+prometheus.Rules)
 }
 
 func settingSchema(t reflect.Type) schema {

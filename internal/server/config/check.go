@@ -5,17 +5,19 @@ import (
 	"fmt"
 	"net"
 	"net/url"
+	"path"
 	"reflect"
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/input"
 )
 
 // Check validates each key against its tags, and then applies the rules that tags cannot express.
-// Parse calls it; call it again after overriding values with flags.
+// It leaves out the entries of lists (entries.go). Parse calls it; call it again after overriding values with flags.
 func (c Config) Check() error {
 	if err := walk(&c, "", checkTags); err != nil {
 		return err
@@ -23,7 +25,6 @@ func (c Config) Check() error {
 	return cmp.Or(
 		c.Server.checkListen(),
 		c.Server.checkCORS(),
-		c.checkPools(),
 		c.Kubernetes.check(),
 		c.Queue.ScaleOut.check(),
 		c.Journal.check(),
@@ -35,14 +36,11 @@ func (c Config) Check() error {
 		c.Tasks.Webhooks.check(),
 		c.Elastic.check(),
 		c.Allocation.check(),
-		c.checkModels(),
-		c.checkTenants(),
-		c.Slurm.Check(c.WorkPools()),
 	)
 }
 
 // checkTags validates a value against its enum and range tags.
-func checkTags(path string, f reflect.StructField, v reflect.Value) error {
+func checkTags(key string, f reflect.StructField, v reflect.Value) error {
 	if v.Kind() == reflect.Pointer {
 		if v.IsNil() {
 			return nil
@@ -52,7 +50,7 @@ func checkTags(path string, f reflect.StructField, v reflect.Value) error {
 	if enum := f.Tag.Get("enum"); enum != "" && !slices.Contains(strings.Split(enum, ","), v.String()) {
 		choices := strings.Split(strings.TrimPrefix(enum, ","), ",") // A leading comma allows the empty value.
 		last := len(choices) - 1
-		return keyErrorf(path, "expected %s or %s, got %q", strings.Join(choices[:last], ", "), choices[last], v)
+		return keyErrorf(key, "expected %s or %s, got %q", strings.Join(choices[:last], ", "), choices[last], v)
 	}
 	from, to, ok := strings.Cut(f.Tag.Get("range"), "..")
 	if !ok {
@@ -65,7 +63,7 @@ func checkTags(path string, f reflect.StructField, v reflect.Value) error {
 	}
 	number := func(x reflect.Value) float64 { return x.Convert(reflect.TypeFor[float64]()).Float() }
 	if !(number(v) >= number(low) && number(v) <= number(high)) { // This form also rejects NaN.
-		return keyErrorf(path, "expected %s to %s, got %v", from, to, v)
+		return keyErrorf(key, "expected %s to %s, got %v", from, to, v)
 	}
 	return nil
 }
@@ -92,30 +90,34 @@ func (s Server) checkCORS() error {
 	return nil
 }
 
-// checkPools validates each pool and the references between pools.
-func (c Config) checkPools() error {
+// poolChecker returns the check of each pool in turn. known has the names of all pools of the file.
+func poolChecker(known map[string]bool) func(string, *Pool) error {
 	seen := map[string]bool{}
-	for i, p := range c.Pools {
-		key := fmt.Sprintf("pools[%d].name", i)
+	return func(key string, p *Pool) error {
+		p.Mode = cmp.Or(p.Mode, string(work.Dynamic))
 		switch {
 		case p.Name == "" || strings.ContainsAny(p.Name, " \t\n/"):
-			return keyErrorf(key, "expected one word without spaces or slashes, got %q", p.Name)
+			return keyErrorf(key+".name", "expected one word without spaces or slashes, got %q", p.Name)
 		case seen[p.Name]:
-			return keyErrorf(key, "pool %s is named twice", p.Name)
+			return keyErrorf(key+".name", "pool %s is named twice", p.Name)
 		}
 		seen[p.Name] = true
-	}
-	for i, p := range c.Pools {
-		if err := cmp.Or(walk(&p, fmt.Sprintf("pools[%d].", i), checkTags), p.checkLending(i, seen)); err != nil {
-			return err
+		for _, pattern := range p.Hosts {
+			if _, err := path.Match(pattern, ""); err != nil {
+				return keyErrorf(key+".hosts", "expected a pattern with *, ? or [a-z], got %q", pattern)
+			}
 		}
+		for i := range p.TimeLimits {
+			if err := walk(&p.TimeLimits[i], fmt.Sprintf("%s.time_limits[%d].", key, i), checkTags); err != nil {
+				return err
+			}
+		}
+		return cmp.Or(walk(p, key+".", checkTags), p.checkLending(key+".borrow_from", known))
 	}
-	return nil
 }
 
-// checkLending validates borrow_from of pool i against the known pool names.
-func (p Pool) checkLending(i int, known map[string]bool) error {
-	key := fmt.Sprintf("pools[%d].borrow_from", i)
+// checkLending validates borrow_from against the known pool names.
+func (p Pool) checkLending(key string, known map[string]bool) error {
 	for k, from := range p.BorrowFrom {
 		switch {
 		case from == p.Name:
@@ -135,9 +137,14 @@ func (k Kubernetes) check() error {
 		return keyErrorf("kubernetes.webhook",
 			"expected an address that the API server can reach, such as 10.0.0.5:8471, got %q", k.Webhook)
 	}
+	return nil
+}
+
+func neighbourChecker() func(string, *Neighbour) error {
 	seen := map[string]bool{}
-	for i, n := range k.Neighbours {
-		keyPrefix := fmt.Sprintf("kubernetes.neighbours[%d].", i)
+	return func(key string, n *Neighbour) error {
+		n.Lease = cmp.Or(n.Lease, Duration(5*time.Minute))
+		keyPrefix := key + "."
 		switch {
 		case n.Name == "" ||
 			strings.Trim(n.Name, "abcdefghijklmnopqrstuvwxyz0123456789") != "" || // it has other characters
@@ -150,11 +157,8 @@ func (k Kubernetes) check() error {
 			return keyErrorf(keyPrefix+"namespaces", "expected the namespaces whose jobs may run in %s", n.Name)
 		}
 		seen[n.Name] = true
-		if err := walk(&n, keyPrefix, checkTags); err != nil {
-			return err
-		}
+		return cmp.Or(walk(n, keyPrefix, checkTags), checkNamespaces(keyPrefix+"namespaces", n.Namespaces))
 	}
-	return nil
 }
 
 func (s ScaleOut) check() error {

@@ -40,6 +40,10 @@ type Config struct {
 	Tasks         Tasks               `yaml:"tasks" doc:"Restrictions on tasks' directories and webhooks."`
 	Slurm         Slurm               `yaml:"slurm" doc:"Names in job scripts from other Slurm sites (docs/slurm.md)."`
 	Agent         Agent               `yaml:"agent" doc:"gpupool's own resource budget per host. Exceeding it fires an alert."`
+
+	// These are not keys. They describe the file that was read.
+	Refused  Refusals `yaml:"-"` // the entries that are missing from the lists above
+	Warnings []string `yaml:"-"` // about settings that will not do what they seem to
 }
 
 // DataPath returns the path of an entry of the data directory.
@@ -85,7 +89,7 @@ type Pool struct {
 type TimeLimit struct {
 	Tenants []string `yaml:"tenants,omitempty" doc:"Tenants to match. Empty: all."`
 	Class   string   `yaml:"class,omitempty" enum:",training,inference,interactive" doc:"Workload class to match. Empty: any."`
-	MaxRun  Duration `yaml:"max_run,omitempty" none:"0s" doc:"Time limit, after which the task is stopped. Empty: no limit."`
+	MaxRun  Duration `yaml:"max_run,omitempty" none:"0s" doc:"Time limit, after which the task is stopped. A new or shorter one spares the tasks that have started. Empty: no limit."`
 	MaxIdle Duration `yaml:"max_idle,omitempty" none:"0s" doc:"Idle time after which the task is parked, or stopped if it cannot be parked. Empty: no limit."`
 }
 

@@ -21,6 +21,9 @@ import (
 // walk visits the fields of the struct that section points to, in pre-order. It does not descend into lists.
 func walk(section any, prefix string, visit func(path string, f reflect.StructField, v reflect.Value) error) error {
 	for f, v := range reflect.ValueOf(section).Elem().Fields() {
+		if yamlKey(f) == "-" {
+			continue
+		}
 		path := prefix + yamlKey(f)
 		if err := visit(path, f, v); err != nil {
 			return err

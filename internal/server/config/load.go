@@ -5,14 +5,18 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"time"
 
-	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/input"
 )
 
-// Load reads a configuration file.
+// Load reads a configuration file, all of whose entries must be valid.
 func Load(path string) (Config, error) {
+	c, err := LoadValid(path)
+	return c, cmp.Or(err, c.Refused.Err())
+}
+
+// LoadValid reads a configuration file as the server does. A bad entry of a list is no error: it is in Config.Refused.
+func LoadValid(path string) (Config, error) {
 	b, err := input.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return Config{}, &Error{Msg: fmt.Sprintf("configuration file %s does not exist: correct the path, or omit --config to use the defaults", path)}
@@ -20,28 +24,28 @@ func Load(path string) (Config, error) {
 	if err != nil {
 		return Config{}, &Error{Msg: fmt.Sprintf("cannot read the configuration file: %s", err)}
 	}
-	return Parse(path, b)
+	return parseValid(path, b)
 }
 
-// Parse reads the content of a configuration file. Errors name the file, the line and the key.
+// Parse is Load for the content of a file. Errors name the file, the line and the key.
 func Parse(name string, b []byte) (Config, error) {
+	c, err := parseValid(name, b)
+	return c, cmp.Or(err, c.Refused.Err())
+}
+
+func parseValid(name string, b []byte) (Config, error) {
 	c := Default()
 	root, err := input.ParseYAML(name, b)
 	if err == nil {
-		err = root.Decode(&c)
+		err = decodeSections(root, &c)
 	}
 	if err != nil {
 		return Config{}, &Error{Msg: err.Error()}
 	}
-	for i := range c.Pools {
-		c.Pools[i].Mode = cmp.Or(c.Pools[i].Mode, string(work.Dynamic))
+	if err := c.Check(); err != nil {
+		return Config{}, locate(root, err)
 	}
-	for i, n := range c.Kubernetes.Neighbours {
-		c.Kubernetes.Neighbours[i].Lease = cmp.Or(n.Lease, Duration(5*time.Minute))
-	}
-	err = c.Check()
-	if invalid, ok := errors.AsType[*Error](err); ok {
-		return Config{}, &Error{Msg: root.Find(invalid.key).Errorf("%s", invalid).Error()}
-	}
-	return c, err
+	c.decodeEntries(root)
+	c.Warnings = append(c.removedKeys(), append(zeroLimits(root), c.tenantPatterns()...)...)
+	return c, nil
 }

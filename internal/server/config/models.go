@@ -2,23 +2,21 @@ package config
 
 import (
 	"cmp"
-	"fmt"
 	"slices"
 	"strings"
 
+	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/engine"
 	"github.com/gpupool/gpupool/internal/models/hub"
 )
 
-// checkModels validates the model definitions, except for whether they fit the GPUs.
-func (c Config) checkModels() error {
+// modelChecker returns the check of each model in turn. It leaves out whether the model fits the GPUs.
+func modelChecker() func(string, *apitype.ModelSpec) error {
 	modelByName := map[string]string{} // maps each name and alias to its model
-	for i, m := range c.Models {
-		key := fmt.Sprintf("models[%d]", i)
+	return func(key string, m *apitype.ModelSpec) error {
 		if name := strings.ToLower(m.Engine); slices.Contains(engine.Names(), name) { // Like other enums, it may be in any case.
 			m.Engine = name
-			c.Models[i].Engine = name
 		}
 		_, _, sloErr := m.Objectives()
 		_, sizeErr := work.ParseGPUs(cmp.Or(m.GPUs, "1"))
@@ -40,12 +38,15 @@ func (c Config) checkModels() error {
 		case sloErr != nil || sizeErr != nil:
 			return keyErrorf(key, "%v", cmp.Or(sloErr, sizeErr))
 		}
-		for _, name := range append([]string{m.Name}, m.Aliases...) {
+		names := append([]string{m.Name}, m.Aliases...)
+		for _, name := range names {
 			if other := modelByName[name]; other != "" && other != m.Name {
 				return keyErrorf(key, "%q is model %s already: give another name or alias", name, other)
 			}
+		}
+		for _, name := range names {
 			modelByName[name] = m.Name
 		}
+		return nil
 	}
-	return nil
 }

@@ -7,10 +7,11 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// WorkPools converts the pools for the engine, and applies the defaults from the other sections.
+// WorkPools converts the pools for the engine, and applies the defaults from the other sections. The result
+// is empty only if every pool was refused.
 func (c Config) WorkPools() (out []work.Pool) {
 	pools := c.Pools
-	if len(pools) == 0 {
+	if len(pools) == 0 && len(c.Refused.In("pools")) == 0 {
 		pools = []Pool{{Name: DefaultPool, Mode: string(work.Dynamic)}}
 	}
 	for _, p := range pools {

@@ -2,34 +2,33 @@ package config
 
 import (
 	"cmp"
-	"fmt"
 	"maps"
 	"math"
-	"regexp"
 	"slices"
 
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/lazyregexp"
 )
 
 // Tenant is a tenant's quotas. A limit of 0 means none.
 type Tenant struct {
 	Name        string             `yaml:"name" doc:"Name, or * for the defaults of new tenants."`
 	Guarantee   *float64           `yaml:"guarantee_gpus,omitempty" range:"0..1000000" doc:"Guaranteed quota: lent to others while unused, and reclaimed by preemption."`
-	LimitGPUs   float64            `yaml:"limit_gpus,omitempty" range:"0..1000000" doc:"Quota limit: most GPUs held at once."`
-	LimitModels map[string]float64 `yaml:"limit_models,omitempty" doc:"Quota limits by GPU model or family, such as {H100: 2}. Here 0 forbids the model."`
+	LimitGPUs   float64            `yaml:"limit_gpus,omitempty" range:"0..1000000" doc:"Quota limit: most GPUs held at once. 0: no limit."`
+	LimitModels map[string]float64 `yaml:"limit_models,omitempty" doc:"Quota limits by GPU model or family, such as {H100: 2}. Here 0 forbids the model, and * stands for all models."`
 	LimitCPUs   float64            `yaml:"limit_cpus,omitempty" range:"0..100000000" doc:"Most CPUs that its tasks request at once."`
 	LimitMemory Size               `yaml:"limit_memory,omitempty" doc:"Most host memory that its tasks request at once."`
 	Weight      float64            `yaml:"weight,omitempty" range:"0..1000000" doc:"Fair-share weight. Default: 1."`
 	MaxRunning  int                `yaml:"max_running,omitempty" range:"0..100000000" doc:"Most running tasks."`
 	MaxWaiting  int                `yaml:"max_waiting,omitempty" range:"0..100000000" doc:"Most queued tasks."`
-	Namespaces  []string           `yaml:"namespaces,omitempty" doc:"Kubernetes namespaces whose pods belong to this tenant. Any other namespace is the tenant of its own name."`
+	Namespaces  []string           `yaml:"namespaces,omitempty" doc:"Kubernetes namespaces whose pods belong to this tenant, by their exact names. Any other namespace is the tenant of its own name."`
 }
 
 const exampleTenant = `# tenants:
 #   - name: vision
 #     guarantee_gpus: 4         # lent to others while unused
 #     limit_gpus: 8
-#     limit_models: {H100: 4}   # by model or family; 0 forbids it
+#     limit_models: {H100: 4}   # by model or family; 0 forbids it, and {"*": 0} all GPUs
 #     limit_cpus: 64
 #     limit_memory: 512GiB
 #     weight: 1                 # in fair sharing
@@ -62,20 +61,33 @@ func (c Config) WorkTenants() (out []work.Tenant) {
 	return out
 }
 
-func (c Config) checkTenants() error {
-	if len(c.Tenants) == 0 {
-		return nil
+var (
+	tenantName    = lazyregexp.New(`^(\*|[A-Za-z0-9_][A-Za-z0-9._@-]{0,127})$`)
+	namespaceName = lazyregexp.New(`^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$`) // a DNS label, as Kubernetes requires
+)
+
+// checkNamespaces refuses names that no namespace can have, such as patterns.
+func checkNamespaces(key string, names []string) error {
+	for _, name := range names {
+		if !namespaceName().MatchString(name) {
+			return keyErrorf(key, "expected a namespace's name, of lower-case letters, digits and -, got %q: "+
+				"patterns are not supported, so list each namespace", name)
+		}
 	}
-	validName := regexp.MustCompile(`^(\*|[A-Za-z0-9_][A-Za-z0-9._@-]{0,127})$`)
+	return nil
+}
+
+// tenantChecker returns the check of each tenant in turn.
+func tenantChecker() func(string, *Tenant) error {
 	names := map[string]bool{}
 	tenantByNamespace := map[string]string{}
-	for i, t := range c.Tenants {
-		keyPrefix := fmt.Sprintf("tenants[%d].", i)
-		if err := walk(&t, keyPrefix, checkTags); err != nil {
+	return func(key string, t *Tenant) error {
+		keyPrefix := key + "."
+		if err := cmp.Or(walk(t, keyPrefix, checkTags), checkNamespaces(keyPrefix+"namespaces", t.Namespaces)); err != nil {
 			return err
 		}
 		switch {
-		case !validName.MatchString(t.Name):
+		case !tenantName().MatchString(t.Name):
 			return keyErrorf(keyPrefix+"name", `expected letters, digits and . _ -, or "*" for the defaults, got %q`, t.Name)
 		case names[t.Name]:
 			return keyErrorf(keyPrefix+"name", "tenant %s is named twice", t.Name)
@@ -96,8 +108,10 @@ func (c Config) checkTenants() error {
 			if other := tenantByNamespace[namespace]; other != "" {
 				return keyErrorf(keyPrefix+"namespaces", "namespace %s already belongs to tenant %s", namespace, other)
 			}
+		}
+		for _, namespace := range t.Namespaces {
 			tenantByNamespace[namespace] = t.Name
 		}
+		return nil
 	}
-	return nil
 }

@@ -52,6 +52,9 @@ func describeMove(f engine.Fact) string {
 		if f.Pool != "" {
 			return "moves to pool " + f.Pool + ", because its pool was removed from the configuration"
 		}
+		if f.By == engine.SparedBy {
+			return "is spared by its pool's new time limit, because it had already started"
+		}
 		text := f.Priority.String() + " priority"
 		if f.MaxRuntime > 0 {
 			text += ", time limit " + work.FormatDuration(f.MaxRuntime)

@@ -174,6 +174,7 @@ func Inventory(site string, inv driver.Inventory) engine.Inventory {
 			Remedy: validUTF8(v.Remedy),
 
 			ForeignMiB: v.ForeignMiB,
+			External:   v.External,
 		})
 	}
 	for _, f := range inv.Faults {

@@ -43,6 +43,7 @@ type GPUView struct {
 	Milli                  int         // allocated thousandths of the GPU
 	OperatorVerdict        gpu.Verdict // an operator's cordon or drain; set only while the GPU is out of service
 	DriverVerdict          gpu.Verdict // the driver's counterpart of OperatorVerdict
+	ExternalVerdict        bool        // DriverVerdict is no fault: the node is cordoned, or others use the GPU
 	Reclaimable            bool        // models use it above their floor
 	FirstSlice, SliceCount int         // the range of View.Slices that holds its slices
 }
@@ -134,6 +135,7 @@ func (v *View) copyFrom(e *engine.Engine) {
 		}
 		if g.Health.OutOfService() {
 			view.OperatorVerdict, view.DriverVerdict = e.VerdictsOn(g.Number)
+			view.ExternalVerdict = e.HasExternalVerdict(g.Number)
 		}
 		v.GPUs = append(v.GPUs, view)
 		for i := range g.Allocations {

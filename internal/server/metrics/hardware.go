@@ -20,7 +20,7 @@ type sliceGroup struct {
 
 // verdictKey is a health verdict (cordon, drain or broken) with its source.
 type verdictKey struct {
-	by      string // operator or driver
+	by      string // operator, driver or external
 	verdict gpu.Verdict
 }
 
@@ -32,20 +32,22 @@ func verdictKeys() []verdictKey {
 		{"driver", gpu.VerdictCordon},
 		{"driver", gpu.VerdictDrain},
 		{"driver", gpu.VerdictBroken},
+		{"external", gpu.VerdictCordon},
 	}
 }
 
 // groupSums holds the totals of a gpuGroup. A milli is a thousandth of a GPU.
 type groupSums struct {
-	states                   map[string]int
-	verdicts                 map[verdictKey]int
-	heldMilli, measuredGPUs  int // measuredGPUs counts those with samples
-	freeMilli, strandedMilli int // stranded: free, but on partly allocated GPUs
-	maxFreeOnHost            int
-	compute                  float64          // sum over the measured GPUs
-	memory, used             int64            // MiB
-	masks                    map[gpu.Mask]int // number of GPUs by their occupied MIG slots
-	profiles                 map[string]int   // number of allocated slices by profile
+	states                       map[string]int
+	verdicts                     map[verdictKey]int
+	heldMilli, measuredGPUs      int // measuredGPUs counts those with samples
+	freeMilli, strandedMilli     int // stranded: free, but on partly allocated GPUs
+	maxFreeOnHost                int
+	busyMeasured, busyUnmeasured int              // allocated GPUs with samples, and without
+	compute                      float64          // sum over the measured GPUs
+	memory, used                 int64            // MiB
+	masks                        map[gpu.Mask]int // number of GPUs by their occupied MIG slots
+	profiles                     map[string]int   // number of allocated slices by profile
 }
 
 // reading is the measured usage of one GPU.
@@ -165,7 +167,11 @@ func sumGroups(v *loop.View, byGPU []reading) map[gpuGroup]*groupSums {
 		state := stateOf(v, g)
 		sums.states[state]++
 		sums.verdicts[verdictKey{"operator", g.OperatorVerdict}]++
-		sums.verdicts[verdictKey{"driver", g.DriverVerdict}]++
+		if g.ExternalVerdict {
+			sums.verdicts[verdictKey{"external", g.DriverVerdict}]++
+		} else {
+			sums.verdicts[verdictKey{"driver", g.DriverVerdict}]++
+		}
 		sums.heldMilli += g.Milli
 		for _, slice := range v.Slices[g.FirstSlice : g.FirstSlice+g.SliceCount] {
 			sums.profiles[profileOf(slice.Mode, slice.Profile)]++
@@ -189,6 +195,11 @@ func (sums *groupSums) addGPU(v *loop.View, g *loop.GPUView, state string, r rea
 	if r.compute >= 0 && !g.Reclaimable { // Models keep a reclaimable GPU only because no task wants it.
 		sums.compute += r.compute
 		sums.measuredGPUs++
+	}
+	if state != "free" && r.compute >= 0 {
+		sums.busyMeasured++
+	} else if state != "free" {
+		sums.busyUnmeasured++
 	}
 	switch state {
 	case "free":
@@ -219,7 +230,8 @@ func (m *Metrics) collectHardware(s sink) {
 		s.gauge(m.state.fragmentation, ratio(float64(sums.strandedMilli), float64(sums.freeMilli)), k.pool, k.model)
 		s.gauge(m.state.memUsed, float64(sums.used)*mib, k.pool, k.model)
 		s.gauge(m.state.mem, float64(sums.memory)*mib, k.pool, k.model)
-		if sums.measuredGPUs > 0 {
+		// Without dcgm-exporter only free GPUs have a reading, which would make a busy pool look idle.
+		if onlyFreeAreMeasured := sums.busyUnmeasured > 0 && sums.busyMeasured == 0; sums.measuredGPUs > 0 && !onlyFreeAreMeasured {
 			s.gauge(m.state.util, sums.compute/float64(sums.measuredGPUs), k.pool, k.model)
 		}
 		for profile, n := range sums.profiles {

@@ -48,6 +48,7 @@ type Metrics struct {
 	vecs             vecs
 	state            stateDescs
 	role             roleMetrics
+	config           configMetrics
 	models           *modelMetrics
 
 	droppedSpans atomic.Pointer[func() uint64] // counts dropped spans; nil without tracing
@@ -85,6 +86,7 @@ func New(o Options, tasks *lifecycle.Tracker) *Metrics {
 	m.vecs = m.newVecs()
 	m.state = m.newState()
 	m.role = m.newRole()
+	m.config = m.newConfig()
 	m.models = m.newModels()
 	build := m.gauge("gpupool_build_info", "Always 1; the labels give the gpupool and Go versions.", "version", "goversion")
 	build.WithLabelValues(o.Version, runtime.Version()).Set(1)

@@ -47,7 +47,7 @@ func OpenJournal(ctx context.Context, cfg config.Config, log *slog.Logger) (jour
 		}
 		return bolt.Open(file, bolt.Options{Preallocate: preallocBytes})
 	}
-	if Exists(file) {
+	if Exists(file) && !cfg.Kubernetes.Serve { // In a pod, nobody could run these commands.
 		return nil, fmt.Errorf("this data directory has its own journal, %s, which a shared journal would ignore: "+
 			"migrate it with gpupool journal export and import (docs/operations.md), then move the file away", file)
 	}
@@ -64,6 +64,11 @@ func OpenJournal(ctx context.Context, cfg config.Config, log *slog.Logger) (jour
 	j, err := redis.Open(ctx, ro)
 	if err != nil {
 		return nil, err
+	}
+	if Exists(file) {
+		if err := migrate(ctx, cfg, j, log); err != nil {
+			return nil, errors.Join(fmt.Errorf("cannot move %s to the shared journal, and left it as it is: %w", file, err), j.Close())
+		}
 	}
 	risks, err := j.Risks(ctx)
 	if err != nil {
@@ -93,6 +98,8 @@ func Exists(path string) bool {
 	return !errors.Is(err, fs.ErrNotExist)
 }
 
+const kubernetesSite = "kubernetes:"
+
 // SiteID identifies where this server's tasks run: its machine and data directory. Only servers of the same site
 // can access each other's tasks.
 //
@@ -105,7 +112,7 @@ func SiteID(c config.Config) (string, error) {
 		return "", err
 	}
 	if c.Kubernetes.Serve && !c.Kubernetes.SharedHome && datadir.Credential(datadir.InstallationFile) != "" {
-		return "kubernetes:" + id, nil
+		return kubernetesSite + id, nil
 	}
 	machine, _ := os.ReadFile("/etc/machine-id") // The host name is the fallback.
 	name, err := os.Hostname()

@@ -120,6 +120,8 @@ type Verdict struct {
 
 	// ForeignMiB is above 0 if the only reason for a cordon is that other programs use the GPU. It is their memory.
 	ForeignMiB int64
+	// External says that the GPU is not faulty: its node is cordoned or tainted, or an unmanaged pod uses it.
+	External bool
 }
 
 // Fault is an application error reported by the hardware, such as an illegal memory access. It does not imply that

@@ -176,7 +176,6 @@ func (c *Cluster) StartInformers(ctx context.Context) error {
 	}
 	c.pods.MarkListed()
 	c.wg.Go(func() { c.holds.Run(c.lifetimeCtx) })
-	c.deleteInspections(syncCtx)
 	return nil
 }
 

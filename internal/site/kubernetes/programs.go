@@ -150,6 +150,10 @@ func (c *Cluster) submitPod(ctx context.Context, want *corev1.Pod, mayRestrict b
 		restrict(want)
 		return c.submitPod(ctx, want, false)
 	}
+	// A ResourceQuota may require requests. They are not the default, because they would override a LimitRange's.
+	if strings.Contains(err.Error(), "failed quota") && podinfo.AddMissingRequests(want) {
+		return c.submitPod(ctx, want, mayRestrict)
+	}
 	return nil, fmt.Errorf("the cluster rejected its pod: %w", err)
 }
 

@@ -100,6 +100,8 @@ func (c *Cluster) applyWorker(ctx context.Context, p *corev1.Pod) error {
 		p.Spec.InitContainers = []corev1.Container{{
 			Name: "gpupool", Image: serverContainer.Image, ImagePullPolicy: serverContainer.ImagePullPolicy, Command: w.InstallCommand,
 			VolumeMounts: []corev1.VolumeMount{mount}, SecurityContext: container.SecurityContext,
+			// A ResourceQuota refuses a pod unless each of its containers has these.
+			Resources: corev1.ResourceRequirements{Requests: podinfo.Quantities(10, 32), Limits: podinfo.Quantities(1000, 256)},
 		}}
 		hash := relay.Hash(c.relayToken(p.Name))
 		container.Env = append(container.Env, corev1.EnvVar{Name: relay.TokenHashEnv, Value: hash})

@@ -13,6 +13,7 @@ import (
 	"github.com/goccy/go-yaml"
 	"github.com/google/go-cmp/cmp"
 
+	"github.com/gpupool/gpupool/client/apitype"
 	install "github.com/gpupool/gpupool/deploy/kubernetes"
 	"github.com/gpupool/gpupool/internal/server/config"
 	"github.com/gpupool/gpupool/internal/site/hosttest"
@@ -51,7 +52,7 @@ func TestKubernetesChart(t *testing.T) {
 	claim := want["StatefulSet gpupool"]["spec"].(object)["volumeClaimTemplates"].([]any)[0].(object)["spec"].(object) //nolint:forcetypeassert // as above
 	claim["storageClassName"], claim["resources"] = "fast", object{"requests": object{"storage": "5Gi"}}
 
-	shown, said := show("gpupool", "{image: 'here:5000/x', storage: {class: fast, size: 5Gi}, settings: {queue: {ttl: 2h}}, files: {more: x}}")
+	shown, said := show("gpupool", "{image: 'here:5000/x', storage: {class: fast, size: 5Gi}, settings: {queue: {ttl: 2h}}, files: {more: x}}", "--no-hooks")
 	got := map[string]object{}
 	objects(t, shown, got)
 	if len(got) == 0 {
@@ -100,6 +101,9 @@ func TestKubernetesChartFitsAPlatform(t *testing.T) {
 		"{serviceMonitor: {enabled: true, labels: {release: p}}, existingSecret: own}": {
 			`{name: "own", key: metrics-token}`, `{"release":"p"}`, "kind: Service metadata: labels: app: gpupool",
 		},
+		"{prometheusRule: {enabled: true}}":      {"kind: PrometheusRule", "alert: GpupoolConfigRefused", "{{ $labels.model }}"},
+		"{httpRoute: {hostnames: [a.example]}}":  {"expected the Gateway"},
+		"{httpRoute: {parentRefs: [{name: g}]}}": {"name: gpupool-routes, port: 8470}] timeouts: {request: 0s}", "value: /}", "publishNotReadyAddresses: true"},
 		"podOverlay: {metadata: {labels: {team: ml}}, spec: {containers: [{name: gpupool, env: [{name: A, value: b}]}, {name: log, image: l}]}}": {
 			"app: gpupool team: ml", `value: "8471" - name: A value: b`, "- image: l name: log", "gpupool.dev/settings",
 		},
@@ -111,6 +115,24 @@ func TestKubernetesChartFitsAPlatform(t *testing.T) {
 			if !strings.Contains(strings.Join(strings.Fields(string(out)), " "), want) {
 				t.Errorf("%s: no %q in\n%s", values, want, out)
 			}
+		}
+	}
+}
+
+func TestKubernetesChartPublishesOnlyModels(t *testing.T) {
+	hosttest.Long(t)
+	t.Parallel()
+	for _, values := range []string{"httpRoute: {parentRefs: [{name: g}], modelsOnly: true}", "ingress: {host: a.example, modelsOnly: true}"} {
+		cmd := exec.CommandContext(t.Context(), nodetest.Tool(t, "helm"), "template", "gpupool", deployDir, "-n", "gpupool", "-f", "-")
+		cmd.Stdin = strings.NewReader(values)
+		out := harness.Run(cmd).OK(t)
+		for _, match := range regexp.MustCompile(`(?m)(?:- \{path|, value): (/[^,}]*)(?:, pathType|\}$)`).FindAllStringSubmatch(out, -1) {
+			if !apitype.OfModels(match[1]) {
+				t.Errorf("%s publishes %s", values, match[1])
+			}
+		}
+		if !strings.Contains(out, "/v1/chat") {
+			t.Errorf("%s does not publish chats:\n%s", values, out)
 		}
 	}
 }

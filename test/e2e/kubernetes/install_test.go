@@ -133,7 +133,7 @@ files: {admin.token: gpa_0123456789abcdef0123456789abcdef}
 	c.manageNamespace("research")
 	stillRuns := c.startTask(pool, "1")
 
-	c.helm("upgrade", "gpupool", deployDir, "-f", values, "--set", "image="+nodetest.MissingImage)
+	c.helm("upgrade", "gpupool", deployDir, "-f", values, "--set", "image="+nodetest.MissingImage, "--no-hooks") // The check would refuse it.
 	c.awaitImage(nodetest.MissingImage)
 	c.awaitDoctor("ImagePull", "cannot reach gpupool's webhook", "a pod without GPUs would bypass")
 	c.job("research", "during", 1, 1, "true")

@@ -5,6 +5,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 
@@ -14,21 +15,42 @@ import (
 	"github.com/gpupool/gpupool/test/harness"
 )
 
+// follow runs a block of commands, counted from 0, of a section of the guide.
+func (c guideCluster) follow(heading string, block int, env ...string) {
+	c.T.Helper()
+	page, err := os.ReadFile("../../../docs/kubernetes.md")
+	harness.Must(c.T, err)
+	_, section, _ := strings.Cut(string(page), "\n"+heading+"\n")
+	commands := regexp.MustCompile("(?s)```sh\n(.*?)```").FindAllStringSubmatch(section, block+1)[block][1]
+	chart, err := filepath.Abs(deployDir)
+	harness.Must(c.T, err)
+	cmd := exec.CommandContext(c.ctx, "bash", "-ec", strings.ReplaceAll(commands, "deploy/kubernetes", chart))
+	cmd.Dir = c.T.TempDir()
+	cmd.Env = slices.Concat(c.real.Helm().Env, env, []string{"PATH=" + filepath.Dir(nodetest.Tool(c.T, "helm")) + ":" + os.Getenv("PATH")})
+	c.T.Log(harness.Run(cmd).OK(c.T))
+}
+
+// startJob starts a Job in the namespace research. The result reports whether it still runs in its first pod.
+func (c guideCluster) startJob(name string) (stillRuns func() bool) {
+	running := func() string {
+		for _, p := range c.pods("research") {
+			if strings.HasPrefix(p.Metadata.Name, name+"-") && p.Status.Phase == "Running" {
+				return p.Metadata.UID
+			}
+		}
+		return ""
+	}
+	c.job("research", name, 1, 1, "sleep", "9999")
+	c.until("the Job "+name+" runs", func() bool { return running() != "" })
+	uid := running()
+	return func() bool { return running() == uid }
+}
+
 // TestKubernetesRestore runs the guide's commands for a backup, and for going back to it after an upgrade.
 func TestKubernetesRestore(t *testing.T) {
 	t.Parallel()
 	c := newGuideCluster(t, controlplane.DefaultVersion())
-	page, err := os.ReadFile("../../../docs/kubernetes.md")
-	harness.Must(t, err)
-	_, section, _ := strings.Cut(string(page), "\n## Upgrade and roll back\n")
-	blocks := regexp.MustCompile("(?s)```sh\n(.*?)```").FindAllStringSubmatch(section, 2)
-	dir := t.TempDir()
-	follow := func(block int) {
-		cmd := exec.CommandContext(c.ctx, "bash", "-ec", blocks[block][1])
-		cmd.Dir, cmd.Env = dir, c.real.Helm().Env
-		cmd.Env = append(cmd.Env, "OLD_IMAGE=gpupool", "PATH="+filepath.Dir(nodetest.Tool(t, "helm"))+":"+os.Getenv("PATH"))
-		t.Log(harness.Run(cmd).OK(t))
-	}
+	follow := func(block int) { c.follow("## Upgrade and roll back", block, "OLD_IMAGE=gpupool") }
 	addTenant := func(name string) {
 		_, err := c.Client("http://"+c.Addr).PutTenant(c.ctx, name, apitype.TenantSpec{})
 		harness.Must(t, err)
@@ -41,10 +63,16 @@ func TestKubernetesRestore(t *testing.T) {
 	c.helm("upgrade", "gpupool", deployDir, "--set", "image=gpupool:2")
 	c.kubectl("-n", "gpupool", "rollout", "status", "statefulset/gpupool")
 	addTenant("later")
+	c.manageNamespace("research")
+	stillRuns := c.startJob("later")
 	follow(1)
 	c.awaitImage("gpupool")
 	c.until("the server is back", func() bool { return c.serverAddress(c.ctx) != "" })
 	if tenants := c.MustRun("quota"); !strings.Contains(tenants, "earlier") || strings.Contains(tenants, "later") {
 		t.Errorf("after the restore, the tenants are:\n%s", tenants)
+	}
+	c.until("the Job that is newer than the backup has a task", func() bool { return c.task(c.Client("http://"+c.Addr), "Job/later").State == "running" })
+	if !stillRuns() {
+		t.Error("the restore ended a Job that had started after the backup")
 	}
 }

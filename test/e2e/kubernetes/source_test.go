@@ -31,6 +31,7 @@ import (
 type sourceCluster struct {
 	guideCluster
 	pool      *client.Client
+	key       string // of the streams
 	values    object
 	sources   map[string]string
 	more      []object     // further models for deploy
@@ -115,7 +116,12 @@ func (c *labCluster) servesSource() {
 // prepareSourceCluster returns a cluster that is ready for deploy.
 func prepareSourceCluster(t *testing.T, nodes, servers int, cache object) *sourceCluster {
 	t.Helper()
-	c := &sourceCluster{guideCluster: guideCluster{newNodeCluster(t, nodetest.Options{Nodes: nodes, GPUs: 1})}}
+	return prepareSourceClusterOf(t, nodetest.Options{Nodes: nodes, GPUs: 1}, servers, cache)
+}
+
+func prepareSourceClusterOf(t *testing.T, o nodetest.Options, servers int, cache object) *sourceCluster {
+	t.Helper()
+	c := &sourceCluster{guideCluster: guideCluster{newNodeCluster(t, o)}, key: replicaToken}
 	dir, root := c.real.Scratch, hosttest.RepoRoot(t)
 	harness.Run(exec.CommandContext(c.ctx, root+"/testdata/vllm/build.sh", root+"/bin/mock-vllm")).OK(t)
 	harness.Run(exec.CommandContext(c.ctx, "cp", "-rL", hosttest.BuildMock(t, "nvml")+"/libnvidia-ml.so.1", root+"/bin/mock/gpu-process", root+"/bin/mock-vllm/vllm", dir)).OK(t)
@@ -136,11 +142,8 @@ func prepareSourceCluster(t *testing.T, nodes, servers int, cache object) *sourc
 	settings := object{"kubernetes": object{"pod_template": "/etc/gpupool/worker.yaml"}}
 	c.values = object{"replicas": servers, "modelCache": cache, "settings": settings, "ingress": object{"host": "models.example"},
 		"files": object{"worker.yaml": string(template), "installation": "0a1b2c3d"}, "existingSecret": "tokens", "modelSecret": "hub"}
-	if first := c.real.Nodes[0]; servers > 1 {
-		redis := first.Command("redis-server", "--protected-mode", "no", "--dir", "/run", "--appendonly", "yes", "--appendfsync", "always")
-		harness.Must(t, redis.Start())
-		go redis.Wait() //nolint:errcheck // It ends with its node.
-		settings["journal"] = object{"url": "redis://" + first.IP() + ":6379", "lease": "10s"}
+	if servers > 1 {
+		settings["journal"] = object{"url": c.startRedis(), "lease": "10s"}
 	}
 	c.createStorage()
 	c.kubectl("-n", "gpupool", "create", "secret", "generic", "tokens", "--from-literal=admin.token="+replicaToken)
@@ -149,6 +152,15 @@ func prepareSourceCluster(t *testing.T, nodes, servers int, cache object) *sourc
 		c.kubectl("label", "namespace", "gpupool", "pod-security.kubernetes.io/enforce=restricted")
 	}
 	return c
+}
+
+// startRedis runs Redis on the first node, and returns its URL.
+func (c *sourceCluster) startRedis() string {
+	first := c.real.Nodes[0]
+	redis := first.Command("redis-server", "--protected-mode", "no", "--dir", "/run", "--appendonly", "yes", "--appendfsync", "always")
+	harness.Must(c.T, redis.Start())
+	go redis.Wait() //nolint:errcheck // It ends with its node.
+	return "redis://" + first.IP() + ":6379"
 }
 
 func newSourceCluster(t *testing.T, servers int, cache object) *sourceCluster {
@@ -194,7 +206,13 @@ func (c *sourceCluster) serveHub() string {
 	}))
 }
 
-func (c *sourceCluster) deploy(image string) {
+func (c *sourceCluster) deploy(image string, flags ...string) {
+	c.helm(append([]string{"upgrade", "--install", "gpupool", deployDir, "-f", c.writeValues(image)}, flags...)...)
+	c.syncSettings()
+}
+
+// writeValues returns a file with the chart's values, in which the models have this image.
+func (c *sourceCluster) writeValues(image string) string {
 	models := append([]object{}, c.more...)
 	for name, source := range c.sources {
 		models = append(models, object{"name": name, "source": source, "image": image, "secrets": []string{"HF_TOKEN"}})
@@ -204,8 +222,7 @@ func (c *sourceCluster) deploy(image string) {
 	harness.Must(c.T, err)
 	file := filepath.Join(c.T.TempDir(), "values.json")
 	harness.Must(c.T, os.WriteFile(file, text, 0o600))
-	c.helm("upgrade", "--install", "gpupool", deployDir, "-f", file)
-	c.syncSettings()
+	return file
 }
 
 // syncSettings makes the kubelet update the mounted Secrets at once.
@@ -244,14 +261,7 @@ func (c *sourceCluster) drain(flags ...string) {
 // underStreams makes a change while each model streams to a client that never retries. Like a Service, the clients
 // connect to any server that is ready.
 func (c *sourceCluster) underStreams(what string, change func()) {
-	url := "http://" + c.real.Forward(func() (address string) {
-		for _, i := range rand.Perm(2) {
-			if address == "" {
-				address = c.addressOf(c.ctx, fmt.Sprint("gpupool-", i))
-			}
-		}
-		return address
-	})
+	url := c.anyServer()
 	var clients sync.WaitGroup
 	var lost atomic.Int64
 	ctx, stop := context.WithCancel(c.ctx)
@@ -275,13 +285,24 @@ func (c *sourceCluster) underStreams(what string, change func()) {
 	change()
 }
 
+func (c *sourceCluster) anyServer() (url string) {
+	return "http://" + c.real.Forward(func() (address string) {
+		for _, i := range rand.Perm(2) {
+			if address == "" {
+				address = c.addressOf(c.ctx, fmt.Sprint("gpupool-", i))
+			}
+		}
+		return address
+	})
+}
+
 func (c *sourceCluster) stream(url, model string) (string, error) {
 	body := `{"model":"` + model + `","stream":true,"max_tokens":20,"messages":[{"role":"user","content":"Hello!"}]}`
 	r, err := http.NewRequestWithContext(c.ctx, http.MethodPost, url+"/v1/chat/completions", strings.NewReader(body))
 	if err != nil {
 		return "", err
 	}
-	r.Header, r.Close = http.Header{"Authorization": {"Bearer " + replicaToken}, "Content-Type": {"application/json"}}, true
+	r.Header, r.Close = http.Header{"Authorization": {"Bearer " + c.key}, "Content-Type": {"application/json"}}, true
 	answer, err := http.DefaultClient.Do(r)
 	if err != nil {
 		return "", err

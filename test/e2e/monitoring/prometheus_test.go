@@ -68,12 +68,16 @@ func TestAlertsAndDashboards(t *testing.T) {
 	<-loaded
 	<-moved
 
+	s.writeConfig("tenants: [{name: a, limit_gpus: two}]\n") // It also lacks the thresholds, which only a restart changes.
+	s.Signal(syscall.SIGHUP)
+	s.awaitFiring("GpupoolConfigRefused", "GpupoolRestartNeeded")
+
 	s.StopWith(syscall.SIGKILL)
 	s.awaitFiring("GpupoolNoLeader")
 	s.writeConfig("alerts: {journal_above: 60s, utilisation_below: 0%}\nagent: {cpu_below: 100%, memory_below: 100GiB}\n") // thresholds that nothing reaches
 	s.Start()
 	s.client = s.Ready(ctx)
-	s.awaitResolved("GpupoolNoLeader", "GpupoolJournalSlow", "GpupoolCostsCPU", "GpupoolCostsMemory", "GpupoolUtilisationLow")
+	s.awaitResolved("GpupoolConfigRefused", "GpupoolRestartNeeded", "GpupoolNoLeader", "GpupoolJournalSlow", "GpupoolCostsCPU", "GpupoolCostsMemory", "GpupoolUtilisationLow")
 	s.allFired()
 }
 
@@ -113,7 +117,7 @@ func TestModelAlertsAndDashboards(t *testing.T) {
 			}
 		}
 	})
-	_, err = s.client.PutModel(ctx, apitype.ModelSpec{Name: "broken", GPUs: "0", Command: []string{"false"}})
+	_, err = s.client.PutModel(ctx, apitype.ModelSpec{Name: "broken", GPUs: "0", Pinned: true, Command: []string{"false"}})
 	harness.Must(t, err)
 	requests.Go(func() {
 		for ; loadCtx.Err() == nil; time.Sleep(time.Second) {
@@ -130,7 +134,7 @@ func TestModelAlertsAndDashboards(t *testing.T) {
 
 // The alerts and the dashboard that need a served model.
 const (
-	modelAlerts = "GpupoolModelsLate GpupoolModelRequestsBad GpupoolKeyExpiresSoon GpupoolEnginesFail"
+	modelAlerts = "GpupoolModelsLate GpupoolModelRequestsBad GpupoolKeyExpiresSoon GpupoolEnginesFail GpupoolModelLacksCopies GpupoolRolloutFailed"
 	modelsBoard = "models.json"
 )
 
@@ -169,7 +173,7 @@ receivers:
 	if err != nil {
 		s.T.Fatal(err)
 	}
-	quick := regexp.MustCompile(`for: \d+m`).ReplaceAllString(string(rules), "for: 1s")
+	quick := regexp.MustCompile(`for: \d+[mh]`).ReplaceAllString(string(rules), "for: 1s")
 	quick = regexp.MustCompile(`\[\d+[mh]\]`).ReplaceAllString(quick, "[12s]")
 	s.write("gpupool.rules.yml", quick)
 	token, err := os.ReadFile(filepath.Join(s.Data, datadir.MetricsToken))

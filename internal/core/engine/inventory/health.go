@@ -25,6 +25,9 @@ type VerdictRecord struct {
 	ForeignMiB int64 `json:"foreign_mib,omitempty"` // see driver.Verdict
 }
 
+// ByCluster takes the place of the driver's name in a verdict that only passes on the state of a Kubernetes cluster.
+const ByCluster = "the cluster"
+
 // Verdict is the more severe of the operator's and the driver's verdicts, or nil.
 func (x GPUHealthChanged) Verdict() *VerdictRecord {
 	severity := func(s *VerdictRecord) int {
@@ -149,6 +152,9 @@ func (inv *Inventory) Report(n int) GPUHealth {
 	h := GPUHealth{Health: g.Health, Reason: g.HealthReason, Since: x.Since, OperatorVerdict: x.OperatorVerdict, DriverVerdict: x.DriverVerdict}
 	if x.DriverVerdict != nil {
 		h.By = "driver " + x.DriverVerdict.By
+		if x.DriverVerdict.By == ByCluster {
+			h.By = ByCluster
+		}
 		h.Remedy = x.DriverVerdict.Remedy
 	}
 	if v := x.Verdict(); v != x.DriverVerdict { // The operator's verdict wins.
@@ -164,7 +170,7 @@ func (inv *Inventory) OutOfServiceReason(n int) string {
 		return "no reason recorded"
 	}
 	by := "its driver"
-	if v == inv.health[n].OperatorVerdict {
+	if v == inv.health[n].OperatorVerdict || v.By == ByCluster {
 		by = v.By
 	}
 	if v.Reason == "" {

@@ -94,8 +94,8 @@ func (q *Ledger) WhyOverModelLimit(tenant, key string, milli int) work.Reason {
 	for _, name := range slices.Sorted(maps.Keys(limits.LimitModels)) {
 		held, limit := q.HeldOfModel(tenant, name), limits.LimitModels[name]
 		if work.MatchesModel(name, key) && float64(held+milli) > limit*1000 {
-			return work.WaitLimit.Reasonf("tenant %s uses %g %s GPUs of its quota limit of %g; this task needs %g more",
-				tenant, gpus(held), name, limit, gpus(milli))
+			return work.WaitLimit.Reasonf("tenant %s uses %g %s of its quota limit of %g; this task needs %g more",
+				tenant, gpus(held), gpusOfModel(name), limit, gpus(milli))
 		}
 	}
 	return work.Reason{}
@@ -248,7 +248,7 @@ func (q *Ledger) CheckSize(tenant, pool string, need Usage, sharedGPUs int, mode
 		if name == "" {
 			return nil
 		}
-		limits = append(limits, fmt.Sprintf("%g %s GPUs", tenantLimits.LimitModels[name], name))
+		limits = append(limits, fmt.Sprintf("%g %s", tenantLimits.LimitModels[name], gpusOfModel(name)))
 	}
 	if len(limits) > 0 {
 		return refuse(strings.Join(slices.Compact(limits), " and "), fmt.Sprint(gpus(max(need.Milli, 1000*sharedGPUs))))
@@ -292,6 +292,8 @@ func (q *Ledger) CheckBooked(tenant string, n int) error {
 	}
 	return nil
 }
+
+func gpusOfModel(name string) string { return strings.TrimPrefix(name+" GPUs", work.AnyModel+" ") }
 
 func gpus(milli int) float64 { return float64(milli) / 1000 }
 

@@ -51,7 +51,7 @@ func (r Reader) GPUs(scope Scope, f GPUFilter, first uint64, limit int) (gpus []
 	states := st.GPUStates()
 	for _, g := range Skip(st.GPUs(), first) {
 		h := st.Hosts()[g.Host]
-		if !g.Removed() && matches(f.Host, h.Info.Name) && matches(f.Pool, h.Pool) && matches(f.Health, string(g.Health)) {
+		if !g.Removed() && matches(f.Host, h.Info.Name) && matches(f.Pool, h.Pool) && matches(f.Health, healthOf(g.Health, h.Up)) {
 			gpus = append(gpus, st.gpuToAPI(states, g.Number, scope))
 		}
 		if len(gpus) > limit {
@@ -128,7 +128,7 @@ func (st *State) gpuToAPI(states engine.GPUStates, n int, scope Scope) apitype.G
 		Model:     g.Model,
 		Host:      h.Info.Name,
 		Pool:      h.Pool,
-		Health:    string(g.Health),
+		Health:    healthOf(g.Health, h.Up),
 		Why:       g.HealthReason,
 		Mode:      string(g.Mode),
 		Units:     model.MemoryUnits,
@@ -197,10 +197,21 @@ func withTimes(h apitype.Holding, t *engine.Task) apitype.Holding {
 	return h
 }
 
+// healthOf is a GPU's health for users. Nothing is known of one whose host is lost, unless it was out of service before.
+func healthOf(health gpu.Health, hostIsUp bool) string {
+	if health == gpu.HealthOK && !hostIsUp {
+		return apitype.HealthUnreachable
+	}
+	return string(health)
+}
+
 // addHealth adds a GPU's reported faults, and the verdicts (cordon, drain or broken) that an operator or the driver has
 // set.
 func (st *State) addHealth(out *apitype.GPU, n int, scope Scope) {
 	h := st.HealthOf(n)
+	if out.Health == apitype.HealthUnreachable {
+		out.Why = "its host does not report"
+	}
 	out.HealthBy = h.By
 	out.Mend = h.Remedy // the command that fixes the GPU
 	if !scope.All && h.OperatorVerdict != nil && h.By == h.OperatorVerdict.By {

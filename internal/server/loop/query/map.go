@@ -46,8 +46,8 @@ func (r Reader) Map(scope Scope) apitype.Map {
 		x := apitype.MapGPU{Host: g.Host, Model: b.modelIndex(g.Number, g.Model), Slices: [][]int64{}}
 		x.State, x.Kept = stateToAPI(states, g.Number, scope)
 		x.Reclaimable = x.State == string(engine.GPUReclaimable)
-		if g.Health != gpu.HealthOK {
-			x.Health = string(g.Health)
+		if health := healthOf(g.Health, b.Hosts()[g.Host].Up); health != string(gpu.HealthOK) {
+			x.Health = health
 		}
 		for _, held := range g.Allocations {
 			x.Slices = append(x.Slices, b.encodeSlice(g.ID, held.Owner, held.Slice))

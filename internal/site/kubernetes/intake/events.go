@@ -64,8 +64,9 @@ func (in *Intake) explain(tasks []*podTask) {
 }
 
 type podEvent struct {
-	pod  *corev1.Pod
-	text string
+	pod     *corev1.Pod
+	text    string
+	warning bool
 }
 
 // repeatEventsEvery is less than the hour after which the API server deletes an event.
@@ -76,15 +77,23 @@ const maxPendingEvents = 1000
 
 // recordEvent queues an event for a gated pod, unless it repeats the last one.
 func (in *Intake) recordEvent(p *corev1.Pod, message string) {
-	if in.lastEvent[p.UID] != message && in.queueEvent(p, message) {
-		in.lastEvent[p.UID] = message
+	in.recordOnce(podEvent{pod: p, text: message})
+}
+
+func (in *Intake) recordOnce(e podEvent) {
+	if in.lastEvent[e.pod.UID] != e.text && in.offer(e) {
+		in.lastEvent[e.pod.UID] = e.text
 	}
 }
 
 // queueEvent queues an event for sending, and returns false if the buffer is full. Any goroutine may call it.
 func (in *Intake) queueEvent(p *corev1.Pod, message string) bool {
+	return in.offer(podEvent{pod: p, text: message})
+}
+
+func (in *Intake) offer(e podEvent) bool {
 	select {
-	case in.events <- podEvent{p, message}:
+	case in.events <- e:
 		return true
 	default:
 		return false
@@ -98,7 +107,11 @@ func (in *Intake) sendEvents(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case w := <-in.events:
-			if err := kubeapi.Retry(ctx, func() error { return in.API.RecordEvent(ctx, kubeapi.ReferenceTo(w.pod), w.text) }); err != nil {
+			eventType := corev1.EventTypeNormal
+			if w.warning {
+				eventType = corev1.EventTypeWarning
+			}
+			if err := kubeapi.Retry(ctx, func() error { return in.API.RecordEvent(ctx, kubeapi.ReferenceTo(w.pod), eventType, w.text) }); err != nil {
 				in.Log.Debug("cannot record an event for a queued pod", "pod", podinfo.FullName(w.pod), "err", err)
 			}
 		}

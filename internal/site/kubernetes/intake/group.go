@@ -361,7 +361,7 @@ func (in *Intake) recordSubmission(task *podTask, err error) {
 
 func (in *Intake) recordRejection(pods []*corev1.Pod, err error) {
 	for _, p := range pods {
-		in.recordEvent(p, "cannot be queued: "+err.Error())
+		in.recordOnce(podEvent{pod: p, text: "cannot be queued: " + err.Error(), warning: true})
 	}
 }
 

@@ -271,11 +271,15 @@ func (inv *Inventory) cordonVerdicts(n *node) (out []driver.Verdict) {
 	// missing counts, for each resource, the devices that must still be taken out of service. Cordon GPUs from the last
 	// one backwards, and subtract their unassigned devices until none are missing.
 	var busy []string
+	withdrawn := podinfo.GPUCounts{} // the part of missing that the device plugin reports as unhealthy
+	for r := range missing {         // map order is irrelevant: the result is a map
+		withdrawn[r] = podinfo.Amount(n.Status.Capacity, r) - podinfo.Amount(n.Status.Allocatable, r)
+	}
 	for _, g := range slices.Backward(n.host.GPUs) {
 		reason, judgedIndividually := deviceReasons[g.ID] // The map lists such a GPU even if it has no problem.
 		reason = cmp.Or(nodeReason, reason)
 		if reason != "" {
-			out = append(out, driver.Verdict{GPUID: g.ID, Action: gpu.VerdictCordon, Reason: reason})
+			out = append(out, driver.Verdict{GPUID: g.ID, Action: gpu.VerdictCordon, Reason: reason, External: nodeReason != "" || !inv.isFaulty(n, g.ID)})
 		}
 		if reason != "" || judgedIndividually {
 			continue
@@ -286,7 +290,8 @@ func (inv *Inventory) cordonVerdicts(n *node) (out []driver.Verdict) {
 		for _, r := range resourcesOf(n, n.models[g.Model]) {
 			if free := inv.countUnassigned(g.ID, n.models[g.Model], r); missing[r] > 0 && free > 0 {
 				missing[r] -= free
-				out = append(out, driver.Verdict{GPUID: g.ID, Action: gpu.VerdictCordon, Reason: missingReason})
+				out = append(out, driver.Verdict{GPUID: g.ID, Action: gpu.VerdictCordon, Reason: missingReason, External: withdrawn[r] <= 0})
+				withdrawn[r] -= free
 				break
 			}
 		}
@@ -299,6 +304,16 @@ func (inv *Inventory) cordonVerdicts(n *node) (out []driver.Verdict) {
 		out = append(out, driver.Verdict{GPUID: id, Action: gpu.VerdictCordon, Reason: missingReason})
 	}
 	return out
+}
+
+// isFaulty reports whether the DRA driver itself has withdrawn a GPU.
+func (inv *Inventory) isFaulty(n *node, id string) bool {
+	for _, g := range inv.draPools[n.Name].gpus {
+		if g.id == id {
+			return g.unavailableReason != ""
+		}
+	}
+	return false
 }
 
 // unavailable returns how much of each of a node's GPU resources the engine cannot use, and why.

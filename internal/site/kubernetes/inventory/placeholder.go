@@ -39,7 +39,7 @@ func (inv *Inventory) PlaceholderFor(p *corev1.Pod, installation string) *corev1
 			Tolerations:   inv.WithTolerations(p.Spec.Tolerations),
 			Affinity:      &corev1.Affinity{NodeAffinity: &corev1.NodeAffinity{RequiredDuringSchedulingIgnoredDuringExecution: selector}},
 			Containers: []corev1.Container{{
-				Name: podinfo.ContainerName, Image: podinfo.PlaceholderImage, Resources: corev1.ResourceRequirements{Limits: requests},
+				Name: podinfo.ContainerName, Image: podinfo.PlaceholderImage, Resources: corev1.ResourceRequirements{Limits: podinfo.WithSmallDefaults(requests)},
 				SecurityContext: &corev1.SecurityContext{
 					RunAsNonRoot: new(true), AllowPrivilegeEscalation: new(false),
 					Capabilities:   &corev1.Capabilities{Drop: []corev1.Capability{"ALL"}},

@@ -12,15 +12,15 @@ func ReferenceTo(p *corev1.Pod) corev1.ObjectReference {
 	return corev1.ObjectReference{APIVersion: "v1", Kind: "Pod", Namespace: p.Namespace, Name: p.Name, UID: p.UID}
 }
 
-// RecordEvent records an event on an object.
-func (c *Client) RecordEvent(ctx context.Context, object corev1.ObjectReference, message string) error {
+// RecordEvent records an event on an object. eventType is corev1.EventTypeNormal or EventTypeWarning.
+func (c *Client) RecordEvent(ctx context.Context, object corev1.ObjectReference, eventType, message string) error {
 	now := metav1.Now()
 	return c.Post().Namespace(object.Namespace).Resource("events").Body(&corev1.Event{
 		ObjectMeta:     metav1.ObjectMeta{GenerateName: object.Name + ".", Namespace: object.Namespace},
 		InvolvedObject: object,
 		Reason:         "GPUPool",
 		Message:        message,
-		Type:           corev1.EventTypeNormal,
+		Type:           eventType,
 		Source:         corev1.EventSource{Component: "gpupool"},
 		FirstTimestamp: now,
 		LastTimestamp:  now,

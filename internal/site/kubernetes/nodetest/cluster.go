@@ -97,7 +97,7 @@ func Start(t testing.TB, o Options) *Cluster {
 		c.must(os.Symlink(target, filepath.Join(dir, "links", name)))
 	}
 	c.must(os.WriteFile(filepath.Join(dir, "node.sh"), []byte(nodeScript), 0o600))
-	c.must(writeImages(filepath.Join(dir, "images.tar"), filepath.Join(links["debian"], "bin", "busybox")))
+	c.must(writeImages(filepath.Join(dir, "images.tar"), filepath.Join(links["debian"], "bin", "busybox"), c.Scratch))
 	c.startControlPlane()
 	var background sync.WaitGroup
 	background.Go(func() { wait.UntilWithContext(t.Context(), c.removeStalledPods, 5*time.Second) })

@@ -23,11 +23,12 @@ const (
 	NextPython   = "python:2"     // the same image
 	Distroless   = "distroless:1" // the machine's own /usr, and no /bin/sh
 	Gpupool      = "gpupool:latest"
+	OldGpupool   = "gpupool:old"           // runs the file gpupool of Cluster.Scratch, which a test must put there
 	MissingImage = "127.0.0.1:5999/none:1" // cannot be pulled: nothing listens there on a node
 )
 
 // writeImages writes all images into one archive, in the format of docker save.
-func writeImages(file, busybox string) error {
+func writeImages(file, busybox, scratch string) error {
 	program, err := os.ReadFile(busybox)
 	if err != nil {
 		return err
@@ -45,8 +46,12 @@ func writeImages(file, busybox string) error {
 	python := archive(nil, nil, map[string]string{"usr": "/.host/usr", "bin/bash": "/usr/bin/bash"})
 	distroless := archive(nil, nil, map[string]string{"usr": "/.host/usr", "lib": "/.host/usr/lib", "lib64": "/.host/usr/lib64"})
 	gpupool := archive([]string{"usr", "usr/bin"}, nil, map[string]string{"usr/bin/gpupool": "/.host/gpupool"})
+	old := archive([]string{"usr", "usr/bin"}, nil, map[string]string{"usr/bin/gpupool": filepath.Join(scratch, "gpupool")})
 
 	const path = "PATH=/usr/bin:/bin"
+	server := object{ // as in deploy/package/Containerfile
+		"Env": []string{path, "GPUPOOL_DATA=/var/lib/gpupool"}, "Volumes": object{"/var/lib/gpupool": object{}}, "Entrypoint": []string{"gpupool"},
+	}
 	files, manifest := map[string][]byte{}, []object{}
 	add := func(data []byte) string {
 		name := fmt.Sprintf("%x", sha256.Sum256(data))
@@ -62,9 +67,8 @@ func writeImages(file, busybox string) error {
 		{[]string{Busybox}, [][]byte{base}, object{"Env": []string{path}, "Cmd": []string{"sh"}}},
 		{[]string{Python, NextPython}, [][]byte{base, python}, object{"Env": []string{path}, "Cmd": []string{"python3"}}},
 		{[]string{Distroless}, [][]byte{distroless}, object{"Env": []string{path}}},
-		{[]string{Gpupool, "gpupool:2"}, [][]byte{base, gpupool}, object{ // as in deploy/package/Containerfile
-			"Env": []string{path, "GPUPOOL_DATA=/var/lib/gpupool"}, "Volumes": object{"/var/lib/gpupool": object{}}, "Entrypoint": []string{"gpupool"},
-		}},
+		{[]string{Gpupool, "gpupool:2"}, [][]byte{base, gpupool}, server},
+		{[]string{OldGpupool}, [][]byte{base, old}, server},
 	} {
 		var layers, digests []string
 		for _, layer := range image.layers {

@@ -123,7 +123,7 @@ func (e *Evictor) Preempt(ctx context.Context, p *corev1.Pod, eviction Eviction)
 
 // Record records an event on an object, and only logs a failure.
 func (e *Evictor) Record(ctx context.Context, object corev1.ObjectReference, message string) {
-	if err := e.api.RecordEvent(ctx, object, message); err != nil {
+	if err := e.api.RecordEvent(ctx, object, corev1.EventTypeNormal, message); err != nil {
 		e.log.Debug("cannot record an event", "object", object.Namespace+"/"+object.Name, "err", err)
 	}
 }

@@ -1,0 +1,117 @@
+package api
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/server/loop"
+	"github.com/gpupool/gpupool/internal/server/loop/query"
+	"github.com/gpupool/gpupool/internal/site/people"
+)
+
+// QuotaWarnings says what quotas that are about to be set will not do. It also describes likely typing errors: GPU
+// models that no host has, and new tenants that are named after no user or group. None is an error, since the hardware
+// or the user may come later.
+func QuotaWarnings(l *loop.Loop, tenants []work.Tenant) (out []string) {
+	models := l.GPUModels()
+	known := slices.Sorted(maps.Keys(l.Auth().Tenants))
+	onKubernetes := l.OnKubernetes()
+	for _, t := range tenants {
+		for _, name := range slices.Sorted(maps.Keys(t.LimitModels)) {
+			if name != work.AnyModel && !slices.ContainsFunc(models, func(key string) bool { return work.MatchesModel(name, key) }) {
+				out = append(out, fmt.Sprintf("tenant %s has a limit on GPU model %q, which no host has; known models: %s",
+					t.Name, name, abbreviate(models)))
+			}
+		}
+		isNew := t.Name != work.TenantDefaultsName && t.Name != work.ModelsTenant && !slices.Contains(known, t.Name)
+		if isNew && !onKubernetes && !people.Exists(t.Name) {
+			out = append(out, fmt.Sprintf("this machine has no user or group named %s, so only tokens can use that tenant; known tenants: %s; local users: %s",
+				t.Name, abbreviate(known), abbreviate(people.Logins())))
+		}
+	}
+	return slices.Concat(out, sparedByLimits(l, tenants), guaranteesBeyondGPUs(l, tenants))
+}
+
+// sparedByLimits names the tenants that already hold more than their new limits allow.
+func sparedByLimits(l *loop.Loop, tenants []work.Tenant) (out []string) {
+	byName := map[string]work.Tenant{}
+	for _, t := range tenants {
+		byName[t.Name] = t
+	}
+	for _, now := range l.Tenants(query.Scope{All: true}, "") {
+		t := byName[now.Name]
+		limit, limited := t.LimitModels[work.AnyModel]
+		overGPUs := t.LimitGPUs > 0 && now.HeldGPUs > t.LimitGPUs || limited && now.HeldGPUs > limit
+		if overGPUs || t.MaxRunning > 0 && now.Running > t.MaxRunning {
+			out = append(out, fmt.Sprintf("tenant %s holds %g GPUs in %d tasks, which is above its limit: they keep running, and new tasks wait",
+				now.Name, now.HeldGPUs, now.Running))
+		}
+	}
+	return out
+}
+
+func guaranteesBeyondGPUs(l *loop.Loop, tenants []work.Tenant) (out []string) {
+	gpus := 0
+	for _, n := range l.GPUCounts() { // map order is irrelevant: a sum
+		gpus += n
+	}
+	for _, t := range tenants {
+		if gpus > 0 && t.GuaranteeGPUs > float64(gpus) {
+			out = append(out, fmt.Sprintf("tenant %s has a guaranteed quota of %g GPUs, but there are only %d: it cannot be met until more are added",
+				t.Name, t.GuaranteeGPUs, gpus))
+		}
+	}
+	return out
+}
+
+// MissedByDefaults names the tenants without a quota that the file's defaults do not reach. It is empty if there are none.
+func MissedByDefaults(l *loop.Loop) string {
+	var missed []string
+	for name, t := range l.Auth().Tenants { // map order is irrelevant: they are sorted
+		if t.HasNoQuota() {
+			missed = append(missed, name)
+		}
+	}
+	defaults := l.TenantDefaults()
+	if defaults.Name == "" || len(missed) == 0 {
+		return ""
+	}
+	slices.Sort(missed)
+	limit := "none"
+	if defaults.LimitGPUs > 0 {
+		limit = fmt.Sprint(defaults.LimitGPUs)
+	}
+	return fmt.Sprintf("the default quotas apply only to new tenants, and miss these existing ones: %s. "+
+		"To apply them there too, run: gpupool quota set '*' --limit %s", abbreviate(missed), limit)
+}
+
+// reachOfDefaults says what new defaults will not do.
+func reachOfDefaults(l *loop.Loop, defaults work.Tenant) (out []string) {
+	var own []string
+	var followers []work.Tenant
+	for name, t := range l.Auth().Tenants { // map order is irrelevant: they are sorted, or looked up by name
+		if t.Source == work.FromDefaults || t.HasNoQuota() {
+			defaults.Name = name
+			followers = append(followers, defaults)
+		} else if name != work.ModelsTenant {
+			own = append(own, name)
+		}
+	}
+	if len(own) > 0 {
+		slices.Sort(own)
+		out = append(out, "these tenants keep their own quotas: "+abbreviate(own))
+	}
+	return append(out, sparedByLimits(l, followers)...)
+}
+
+func abbreviate(names []string) string {
+	const maxNames = 20
+	if len(names) > maxNames {
+		return fmt.Sprintf("%s and %d more", strings.Join(names[:maxNames], ", "), len(names)-maxNames)
+	}
+	return cmp.Or(strings.Join(names, ", "), "none")
+}

@@ -1,0 +1,46 @@
+package config
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/input"
+)
+
+// zeroLimits warns of tenants' limits that are written as 0, which looks strict and limits nothing.
+func zeroLimits(root *input.Node) (warnings []string) {
+	for _, item := range lookup(root, "tenants").Items {
+		for _, key := range []string{"limit_gpus", "limit_cpus", "limit_memory", "max_running", "max_waiting"} {
+			number := strings.TrimRight(lookup(item, key).Text, " BKMGTibkmgt")
+			if x, err := input.ParseNumber(number); err == nil && x == 0 {
+				warnings = append(warnings, fmt.Sprintf("tenant %s has %s: 0, which means no limit. To forbid GPUs, write limit_models: {%q: 0}",
+					nameOf(item), key, work.AnyModel))
+			}
+		}
+	}
+	return warnings
+}
+
+// tenantPatterns warns of patterns in lists of tenants, which are compared as plain names.
+func (c Config) tenantPatterns() (warnings []string) {
+	check := func(key string, names []string) {
+		for _, name := range names {
+			if strings.ContainsAny(name, "*?[") {
+				warnings = append(warnings, fmt.Sprintf("%s has %q, which matches no tenant: patterns are not supported, so list each name", key, name))
+			}
+		}
+	}
+	check("queue.high_priority.tenants", c.Queue.HighPriority.Tenants)
+	check("elastic.exempt", c.Elastic.Exempt)
+	for _, p := range c.Pools {
+		for _, limit := range p.TimeLimits {
+			check("a time limit of pool "+p.Name, limit.Tenants)
+		}
+	}
+	for _, m := range c.Models {
+		check("tenants of model "+m.Name, m.Tenants)
+	}
+	return slices.Compact(warnings)
+}

@@ -1,0 +1,26 @@
+package metrics
+
+import "github.com/prometheus/client_golang/prometheus"
+
+// configMetrics say whether the configuration file is in force. Followers export them too, since each reads its own.
+type configMetrics struct {
+	successful, awaitingRestart prometheus.Gauge
+}
+
+func (m *Metrics) newConfig() configMetrics {
+	c := configMetrics{
+		successful: m.gauge("gpupool_config_last_reload_successful",
+			"0 if the configuration file, or an entry of it, was refused at the last reload or start; otherwise 1.").WithLabelValues(),
+		awaitingRestart: m.gauge("gpupool_config_keys_awaiting_restart",
+			"Keys that have changed in the reloaded configuration file, and take effect only at the next restart.").WithLabelValues(),
+	}
+	c.successful.Set(1)
+	m.followerRegistry.MustRegister(c.successful, c.awaitingRestart)
+	return c
+}
+
+// SetReloadSuccessful records whether all of the configuration file was accepted.
+func (m *Metrics) SetReloadSuccessful(ok bool) { m.config.successful.Set(boolToFloat(ok)) }
+
+// SetKeysAwaitingRestart records how many keys of the file differ from those that the server started with.
+func (m *Metrics) SetKeysAwaitingRestart(n int) { m.config.awaitingRestart.Set(float64(n)) }
