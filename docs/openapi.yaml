@@ -292,6 +292,7 @@ components:
             - draining
             - drained
             - broken
+            - unreachable
           type: string
         health_by:
           description: Operator or driver that set the health; absent if gpupool did, or if it is ok
@@ -1013,7 +1014,7 @@ components:
       additionalProperties: false
       properties:
         health:
-          description: suspect, cordoned, draining, drained or broken; absent when it is ok
+          description: suspect, cordoned, draining, drained, broken or unreachable; absent when it is ok
           type: string
         host:
           description: Host number; -1 if this GPU was removed
@@ -4798,6 +4799,9 @@ components:
           type: integer
         name:
           type: string
+        problem:
+          description: Why its entry in the configuration file was refused; it keeps its earlier quotas
+          type: string
         running:
           description: Tasks that hold resources
           format: int64
@@ -4810,7 +4814,7 @@ components:
           format: int64
           type: integer
         warning:
-          description: Warnings about names that the server does not know, such as GPU models, one per line; only in the response to an update
+          description: What the quotas will not do, and names that the server does not know, one per line; only in the response to an update
           type: string
         weight:
           format: double
@@ -7907,8 +7911,8 @@ paths:
           required: true
           schema:
             maxLength: 128
-            pattern: ^[A-Za-z0-9][A-Za-z0-9._-]*$
-            patternDescription: letters, digits and . _ -, beginning with a letter or digit
+            pattern: ^([A-Za-z0-9][A-Za-z0-9._-]*|[*])$
+            patternDescription: letters, digits and . _ -, beginning with a letter or digit; or * for the defaults
             type: string
       requestBody:
         content:
@@ -7929,7 +7933,7 @@ paths:
               schema:
                 $ref: "#/components/schemas/Problem"
           description: Error
-      summary: Create or update a tenant; its tokens are kept
+      summary: Create or update a tenant; its tokens are kept. The name * sets the defaults of all that have no quota of their own
       tags:
         - tenants
   /v1/tenants/{name}/secrets:
