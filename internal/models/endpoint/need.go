@@ -15,6 +15,12 @@ func (e *Endpoint) Needs() (all []apitype.ModelNeed) {
 	return all
 }
 
+// NeededReplicas returns the replicas that each model's load needs, or nil if the endpoint does not run.
+func (e *Endpoint) NeededReplicas() (all map[string]int) {
+	e.runInLoopAndWait(func() { all = e.Scheduler.NeededReplicas() })
+	return all
+}
+
 // Demands returns what the server should store of the models' demand, or nil if the endpoint does not run.
 func (e *Endpoint) Demands() (all map[string]schedule.StoredDemand) {
 	e.runInLoopAndWait(func() { all = e.Scheduler.StoredDemands() })

@@ -147,6 +147,9 @@ func Needed(in Input) Layout {
 	return newPlanner(in, 1).smallest(neededMisses)
 }
 
+// NeededReplicas returns the replicas that a model's load needs, however many more it may have.
+func NeededReplicas(m Model) int { return m.replicasFor(1) }
+
 // Within returns the best layout of at most so many GPUs that a search finds. It does not fit if there is none.
 func Within(in Input, gpus float64) Layout {
 	p := newPlanner(in, 1)

@@ -31,9 +31,6 @@ func (s *planner) describe(p *pool, selected func(*model) bool) (d description) 
 				x.RunsOn = append(x.RunsOn, j)
 			}
 		}
-		if j := slices.IndexFunc(s.workers, c.ownsOrBorrows); j >= 0 {
-			c.sample = s.workers[j]
-		}
 		x.GPUs = c.workerGPUs()
 		d.Classes = append(d.Classes, x)
 		d.present = append(d.present, count(s.workers, func(w *worker) bool {
@@ -46,6 +43,15 @@ func (s *planner) describe(p *pool, selected func(*model) bool) (d description) 
 		}
 	}
 	return d
+}
+
+// rememberSamples notes a worker for each class. Call it whenever the workers or the classes have changed.
+func (s *planner) rememberSamples() {
+	for _, c := range s.classes {
+		if i := slices.IndexFunc(s.workers, c.ownsOrBorrows); i >= 0 {
+			c.sample = s.workers[i]
+		}
+	}
 }
 
 // describeHosts returns the mean memory of the pool's hosts, and their GPUs. Those show only once a second host is in use.

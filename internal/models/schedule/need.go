@@ -20,15 +20,33 @@ type Need struct {
 	Fits                     bool // each model has a place on the GPUs that are held
 }
 
-// Needs returns the need of each pool that has workers or models in use.
+// Needs returns the need of each pool that has workers or models in use. It changes no decision.
 func (s *planner) Needs(now work.Time) (all []Need) {
-	s.now = max(s.now, now)
+	view := s.at(now)
 	for _, p := range s.pools {
-		if p.stale || p.needAt == 0 || s.now >= p.needAt.Add(planInterval) {
-			p.need, p.needAt = s.estimateNeed(p), s.now
+		if p.stale || p.needAt == 0 || view.now >= p.needAt.Add(planInterval) {
+			p.need, p.needAt = view.estimateNeed(p), view.now
 		}
 		if p.need.Needed+p.need.Held > 0 {
 			all = append(all, p.need)
+		}
+	}
+	return all
+}
+
+// at returns the planner with a clock of its own, for a reader that comes between two steps.
+func (s *planner) at(now work.Time) *planner {
+	view := *s
+	view.clock = &clock{now: max(s.now, now)}
+	return &view
+}
+
+// NeededReplicas returns the replicas, each on GPUs of its own, that each model's measured load needs.
+func (s *planner) NeededReplicas() map[string]int {
+	all := map[string]int{}
+	for _, m := range s.sortedModels {
+		if all[m.Name] = 1; m.MaxReplicas > 1 {
+			all[m.Name] = layout.NeededReplicas(s.describeModel(m, 0))
 		}
 	}
 	return all

@@ -84,8 +84,10 @@ func (s *Scheduler) Step(now work.Time, ev Event) []Command {
 			s.setWorker(w)
 		}
 		s.setModels(ev.All)
+		s.rememberSamples()
 	case WorkerUpdated:
 		s.setWorker(ev)
+		s.rememberSamples()
 	case WorkerPreempted:
 		if w := s.worker(ev.Worker); w != nil {
 			w.exitDeadline = max(ev.Deadline, 1) // At least 1, since 0 means that it is not preempted.
@@ -93,6 +95,7 @@ func (s *Scheduler) Step(now work.Time, ev Event) []Command {
 		}
 	case WorkerExited:
 		s.removeWorker(ev)
+		s.rememberSamples()
 	case DrainWorker:
 		if w := s.worker(ev.Worker); w != nil {
 			s.retireWorker(w, ev.Reason)

@@ -68,7 +68,7 @@ func TestSavings(t *testing.T) {
 		var stored map[string]schedule.StoredDemand
 		start := func() *History {
 			h := New(nil, func() Reading {
-				return Reading{1, 0.5, 2, map[string]Size{"a": {1, 0.4, false}, "b": {1, 0.7, false}, "wide": {2, 0.5, false}, "unused": {8, 1, false}, "broken": {8, 1, false}}}
+				return Reading{1, 0.5, 2, map[string]Size{"a": {1, 0.4, 1, false}, "b": {1, 0.7, 1, false}, "wide": {2, 0.5, 1, false}, "unused": {8, 1, 1, false}, "broken": {8, 1, 1, false}}}
 			})
 			stored = h.Load(file, log)
 			go h.Run(t.Context(), func() map[string]schedule.StoredDemand { return map[string]schedule.StoredDemand{"a": {Rate: 2}} }, log)
@@ -197,6 +197,21 @@ func TestOutageSavesNothing(t *testing.T) {
 	want("after a start", 4)
 	size.Starved = true
 	want("while requests wait", 1)
+}
+
+func TestBaselinesCountTheReplicasThatTheLoadNeeds(t *testing.T) {
+	size := Size{GPUs: 2, Share: 1, Replicas: 3}
+	h := New(nil, func() Reading { return Reading{Held: 8, Sizes: map[string]Size{"m": size}} })
+	h.Add(openai.Caller{}, openai.Usage{}, "m")
+	for replica := range 4 {
+		report(h, schedule.EngineName("m", replica), schedule.Awake, "")
+	}
+	for _, want := range []float64{6, 2} {
+		if g := h.Sample(); g.Static != want || g.Dedicated != want {
+			t.Errorf("with %d of 4 awake replicas needed, the baselines are %g and %g, want %g", size.Replicas, g.Static, g.Dedicated, want)
+		}
+		size.Replicas = 1
+	}
 }
 
 func TestGPUCountsKeepADayOfChanges(t *testing.T) {

@@ -28,10 +28,11 @@ const (
 	inUseWindow = 24 * time.Hour
 )
 
-// Size is the footprint of one awake replica.
+// Size is what a model would take without gpupool.
 type Size struct {
-	GPUs  int
-	Share float64 // fraction of each GPU's memory
+	GPUs     int     // of one replica
+	Share    float64 // fraction of each GPU's memory
+	Replicas int     // that its measured load needs, however many are awake; 0 means 1
 
 	Starved bool // requests wait for the model, and it has no awake engine
 }
@@ -137,16 +138,9 @@ func (h *History) Sample() GPUs {
 	now := time.Now()
 	h.countGPUs(now, r)
 
-	// A span is a period that one engine spent in one state, so the open spans give the engines' current states.
 	maps.DeleteFunc(h.spans, func(_ string, all []*span) bool {
 		return !slices.ContainsFunc(all, func(s *span) bool { return s.within(spanRetention) })
 	})
-	awakeReplicas := map[string]int{}
-	for _, s := range h.openSpans { // map order is irrelevant: sums
-		if s.State == awake {
-			awakeReplicas[s.Model]++
-		}
-	}
 
 	var inUse, served []Size
 	var servedGPUs, dedicated float64
@@ -156,7 +150,7 @@ func (h *History) Sample() GPUs {
 			continue
 		}
 		size := sizes[name] // It is zero for a removed model.
-		size.GPUs *= max(awakeReplicas[name], 1)
+		size.GPUs *= max(size.Replicas, 1)
 		inUse = append(inUse, size)
 		dedicated += float64(size.GPUs)
 		if !size.Starved && !h.unserved[name] {

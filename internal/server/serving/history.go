@@ -38,6 +38,7 @@ func (s *Serving) sampleGPUs() modelhistory.Reading {
 	}
 
 	statuses, _ := s.endpoint.Statuses()
+	replicas := s.endpoint.NeededReplicas()
 	s.loadedMu.Lock()
 	defer s.loadedMu.Unlock()
 	for _, d := range s.loaded {
@@ -52,7 +53,9 @@ func (s *Serving) sampleGPUs() modelhistory.Reading {
 		}
 		status := statuses[d.Name]
 		starved := status.Waiting > 0 && status.State != "awake"
-		r.Sizes[d.Name] = modelhistory.Size{GPUs: max(m.Devices, 1), Share: float64(mib) / float64(usable), Starved: starved}
+		r.Sizes[d.Name] = modelhistory.Size{
+			GPUs: max(m.Devices, 1), Share: float64(mib) / float64(usable), Replicas: replicas[d.Name], Starved: starved,
+		}
 	}
 	return r
 }
