@@ -217,8 +217,9 @@ func (m Model) HasResizableKVCache() bool {
 }
 
 // CacheTokens returns how many tokens of KV cache capacity (see Tokens) a request of the given length occupies. This is
-// less than its length for models with sliding-window or recurrent layers.
-func (m Model) CacheTokens(length int) int {
+// less than its length for models with sliding-window or recurrent layers. It is called for each running request at each
+// step, where copying the model would cost more than the arithmetic.
+func (m *Model) CacheTokens(length int) int {
 	if length <= TypicalRequestTokens || m.ContextTokens <= TypicalRequestTokens || m.ContextBytes == 0 || m.KVBytesPerToken == 0 {
 		return length
 	}

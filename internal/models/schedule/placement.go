@@ -113,14 +113,14 @@ func (e *engine) overcrowded(now work.Time) bool {
 		if !slices.ContainsFunc(others, func(x *engine) bool { return x.model.inUse(now) }) {
 			return false
 		}
-		return e.missesSLO(now, maxMissRate) || e.forcesStops(others) ||
-			slices.ContainsFunc(append(others, e), func(x *engine) bool { return x.model.InFlight() > layout.AlwaysBusyInFlight })
+		isAlwaysBusy := func(x *engine) bool { return x.model.InFlight() > layout.AlwaysBusyInFlight }
+		return isAlwaysBusy(e) || slices.ContainsFunc(others, isAlwaysBusy) || e.missesSLO(now, maxMissRate) || e.forcesStops(others)
 	})
 }
 
 // interferesLittle reports whether a further replica would take little from other models.
 func (e *engine) interferesLittle(now work.Time) bool {
-	return e.interference() < tolerableInterference && !e.overcrowded(now)
+	return !e.overcrowded(now) && e.interference() < tolerableInterference
 }
 
 // coldStartCandidates returns the candidate new engines for a waiting model. Moving an engine later is expensive, so
@@ -128,12 +128,11 @@ func (e *engine) interferesLittle(now work.Time) bool {
 func (s *Scheduler) coldStartCandidates(waiting waitingModel) (all []*engine) {
 	m, minInterference := waiting.model, math.Inf(1)
 	s.shortlist(m, func(gpus slot) bool {
+		if m.runsOn(gpus, nil) || s.wouldOvertakeStart(gpus, m) || s.awaitedByOwnClass(gpus.worker, m) {
+			return false
+		}
 		e := defaultEngine(gpus, m)
-		suits := !m.runsOn(gpus, nil) && !e.blockedByPinned() && (!waiting.extraReplica || e.interferesLittle(s.now))
-		// Where workers can be added, a start does not overtake one that is suspended, whose clients would give up.
-		overtakes := !s.cfg.KeepWarm && len(m.class.workers) > 1 &&
-			slices.ContainsFunc(gpus.occupants(), func(x *engine) bool { return x.Phase() == phase.Suspended && x.neededAwake() })
-		suits = suits && !overtakes && !s.awaitedByOwnClass(gpus.worker, m)
+		suits := !e.blockedByPinned() && (!waiting.extraReplica || e.interferesLittle(s.now))
 		if suits {
 			all = append(all, e)
 			minInterference = min(minInterference, e.interference())
@@ -156,6 +155,13 @@ func (s *Scheduler) coldStartCandidates(waiting waitingModel) (all []*engine) {
 	return slices.DeleteFunc(all, func(e *engine) bool {
 		return e.interference() > minInterference+nearlyBestInterference && !s.dueOrSetTimer(waiting.due.Add(patience))
 	})
+}
+
+// wouldOvertakeStart reports whether a new engine would pass a suspended start, whose clients would then give up. That
+// is avoided where workers can be added.
+func (s *planner) wouldOvertakeStart(gpus slot, m *model) bool {
+	isAwaited := func(x *engine) bool { return x.Phase() == phase.Suspended && x.neededAwake() }
+	return !s.cfg.KeepWarm && len(m.class.workers) > 1 && slices.ContainsFunc(gpus.occupants(), isAwaited)
 }
 
 // isPackingTarget reports whether the models of another class, the borrower, should be packed onto w. A class is a set
