@@ -50,6 +50,8 @@ heading "The Go standard library, $(go env GOVERSION)"
 go_licence
 heading "A sample of the Philly trace, in lab bench"
 echo "By Microsoft (https://github.com/msr-fiddle/philly-traces), under CC BY 4.0. It is sampled and converted."
+heading "An excerpt of the ServeGen traces, in lab bench"
+echo "By Alibaba (https://github.com/alibaba/ServeGen), under the Apache License, Version 2.0. It is selected and rounded."
 [[ -n $files ]] || exit 0
 while IFS=$'\t' read -r module root file; do
   if [[ $file == *.h ]]; then

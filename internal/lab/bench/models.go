@@ -66,7 +66,7 @@ type ModelsScenario struct {
 type ModelsRun struct {
 	Name       string  `json:"name"`
 	Models     int     `json:"models"`
-	GPUsStatic int     `json:"gpus_static"` // with each replica on GPUs of its own
+	GPUsStatic int     `json:"gpus_static"` // with each replica that the load needs on GPUs of its own
 	GPUs       int     `json:"gpus"`
 	Saving     float64 `json:"saving"`
 	Attainment float64 `json:"attainment"` // share of the time in which tokens meet the SLO
@@ -84,10 +84,22 @@ type ModelsRun struct {
 	// size.
 	GPUsForGoodput    int          `json:"good_gpus,omitempty"`
 	ClientLatency     *slo.Summary `json:"clients,omitempty"`
-	GoodFromStart     float64      `json:"good_from_start,omitempty"` // share of good requests, including the warm-up
-	RecomputedHistory float64      `json:"reread,omitempty"`          // fraction of conversation history that was prefilled again
+	RecomputedHistory float64      `json:"reread,omitempty"` // fraction of conversation history that was prefilled again
 
+	ModelsMeasures // where there is a GPUsForGoodput, at that size
 	*ModelsGoodput // in the team scenarios
+}
+
+// ModelsMeasures show what a mean over warm requests hides.
+type ModelsMeasures struct {
+	GoodFromStart float64 `json:"good_from_start,omitempty"` // share of good requests, including the warm-up
+	WorstKindGood float64 `json:"worst_kind_good"`           // the lowest among the models of one size and a similar load
+	MeanNodesHeld float64 `json:"mean_nodes_held,omitempty"` // after the warm-up, like the starts
+	StartsPerHour float64 `json:"starts_per_hour"`           // of engines
+}
+
+func measuresOf(s serving.Score) ModelsMeasures {
+	return ModelsMeasures{s.GoodFromStart, s.WorstKindGood, s.MeanHosts, s.StartsPerHour}
 }
 
 // Keys of ModelsScenario.Baselines.
@@ -202,8 +214,9 @@ func modelsClusterConfig(switchTime time.Duration) serving.ClusterConfig {
 	return serving.ClusterConfig{Switch: switchTime, HostMiB: hostMiB, Warm: true}
 }
 
+// modelsRun describes a run. Where models may have several replicas, t must be serving.Baselines.SizedTraffic.
 func modelsRun(name string, t *serving.Traffic, gpus int, s serving.Score) ModelsRun {
-	n := t.DedicatedGPUs()
+	n := t.ReplicaGPUs()
 	return ModelsRun{
 		Name:       name,
 		Models:     len(t.Models),
@@ -216,6 +229,8 @@ func modelsRun(name string, t *serving.Traffic, gpus int, s serving.Score) Model
 		ITLP99:     s.ITLP99,
 		Switches:   s.Switches,
 		Failed:     s.Failed,
+
+		ModelsMeasures: measuresOf(s),
 	}
 }
 

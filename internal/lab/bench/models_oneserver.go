@@ -31,6 +31,8 @@ type ModelsSeed struct {
 
 	GPUsForGoodput int     `json:"good_gpus,omitempty"` // the fewest GPUs for 95 % good requests
 	Good           float64 `json:"good,omitempty"`      // share of good requests on GPUsForGoodput
+
+	MeanGPUsHeld float64 `json:"mean_gpus_held,omitempty"` // in the team scenarios
 }
 
 // oneServerLoad is one seed's traffic. merged is the same traffic with each LoRA adapter merged into a full model, for
@@ -165,7 +167,7 @@ func fewestForGoals(p serving.Policy, t *serving.Traffic, c serving.ClusterConfi
 		r.GPUsForGoodput, score = search(gpus, 1 /* minGPUs */, func(x serving.Score) bool {
 			return x.Overcommits == 0 && x.Failed == 0 && x.ClientSLO.Good >= serving.GoodputGoal
 		})
-		r.ClientLatency, r.GoodFromStart = &score.ClientSLO, score.GoodFromStart
+		r.ClientLatency, r.ModelsMeasures = &score.ClientSLO, measuresOf(score)
 		r.RecomputedHistory = score.RecomputedHistory
 	}
 	return r
@@ -183,8 +185,8 @@ func mergeWorstRun(previous, r ModelsRun, seed uint64) ModelsRun {
 		worstForGood = previous
 	}
 	worst.GPUsForGoodput = worstForGood.GPUsForGoodput
-	worst.ClientLatency, worst.GoodFromStart = worstForGood.ClientLatency, worstForGood.GoodFromStart
+	worst.ClientLatency, worst.ModelsMeasures = worstForGood.ClientLatency, worstForGood.ModelsMeasures
 	worst.RecomputedHistory = worstForGood.RecomputedHistory
-	worst.Seeds = append(slices.Clip(previous.Seeds), ModelsSeed{seed, r.GPUs, r.Attainment, r.GPUsForGoodput, goodShare(r)})
+	worst.Seeds = append(slices.Clip(previous.Seeds), ModelsSeed{seed, r.GPUs, r.Attainment, r.GPUsForGoodput, goodShare(r), 0})
 	return worst
 }

@@ -73,13 +73,15 @@ func (r *ModelsResult) Page(bool) htmlreport.Page {
 func (r *ModelsResult) goodRequestsSection() htmlreport.Section {
 	s := htmlreport.Section{
 		Title:       "95 % good requests",
-		Head:        append([]string{"scenario", "policy", "gpus", "from minute 0"}, slo.Columns()...),
+		Head:        append([]string{"scenario", "policy", "gpus", "nodes", "starts/h", "from minute 0", "worst kind"}, slo.Columns()...),
 		Conclusions: []string{slo.Definition},
 	}
 	add := func(name, policy string, r ModelsRun) {
-		cells := make([]string, 1+len(slo.Columns()))
+		cells := make([]string, 4+len(slo.Columns()))
 		if r.ClientLatency != nil {
-			cells = append([]string{htmlreport.Percent(r.GoodFromStart)}, r.ClientLatency.Cells()...)
+			cells = append([]string{
+				fmt.Sprintf("%.1f", r.MeanNodesHeld), fmt.Sprintf("%.0f", r.StartsPerHour), htmlreport.Percent(r.GoodFromStart), htmlreport.Percent(r.WorstKindGood),
+			}, r.ClientLatency.Cells()...)
 		}
 		s.AddTextRow(append([]string{name, policy, fmt.Sprint(r.GPUsForGoodput)}, cells...)...)
 	}

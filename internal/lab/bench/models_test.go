@@ -97,7 +97,9 @@ func TestTeams(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	rows := 0
 	for _, x := range r.Scenarios {
+		rows += 1 + len(x.Baselines)
 		if x.Good < x.TargetGoodput || slices.ContainsFunc(x.Seeds, func(s ModelsSeed) bool { return s.Good < x.Good }) {
 			t.Errorf("%s: %.3f of the requests are good, and the target is %.2f; seeds: %v", x.Name, x.Good, x.TargetGoodput, x.Seeds)
 		}
@@ -107,8 +109,8 @@ func TestTeams(t *testing.T) {
 			}
 		}
 	}
-	if sections := r.Page(false).Sections; len(sections) != 1 || len(sections[0].Rows) != len(r.Scenarios) {
-		t.Errorf("want one table with a row for each scenario, got %+v", sections)
+	if sections := r.Page(false).Sections; len(sections) != 1 || len(sections[0].Rows) != rows {
+		t.Errorf("want one table with a row for each scenario and baseline, got %+v", sections)
 	}
 }
 
@@ -130,5 +132,25 @@ func TestOffices(t *testing.T) {
 		if s := serving.Gpupool(traffic, x.GPUs, costs, modelsObjectives); s.GoodFromStart < x.Target || s.Failed+s.Overcommits > 0 {
 			t.Errorf("%s: %.3f are good, want %.3f; %d failed; out of memory %d times", x.Name, s.GoodFromStart, x.Target, s.Failed, s.Overcommits)
 		}
+	}
+}
+
+func TestAutoscaledRowsHaveFairBaselines(t *testing.T) {
+	r, err := Models(t.Context(), ModelsOptions{Only: "daily-office-all-fit-slow-nodes", Seeds: 2})
+	if err != nil {
+		t.Fatal(err)
+	}
+	x := r.Scenarios[0]
+	for _, key := range []string{keyDedicated, keyStaticPacking, keyPerModelAutoscaler, keySplitByHand} {
+		if b := x.Baselines[key]; b.ModelsGoodput == nil || b.MeanGPUsHeld == 0 || b.Good == 0 || b.WorstKindGood > b.Good || len(b.Seeds) != 2 {
+			t.Errorf("%s: %+v", key, b)
+		}
+	}
+	if float64(x.GPUsStatic) != x.Baselines[keyDedicated].MeanGPUsHeld || x.StartsPerHour == 0 || x.MeanNodesHeld == 0 {
+		t.Errorf("%+v", x.ModelsRun)
+	}
+	x.MeanGPUsHeld, x.Failed = 100, 1
+	if got := strings.Join(x.losses(), " "); !strings.Contains(got, "holds more GPUs than gpu_for_each") || !strings.Contains(got, "fails more requests than") {
+		t.Errorf("its losses: %q", got)
 	}
 }

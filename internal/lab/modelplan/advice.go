@@ -40,7 +40,7 @@ func (p *planner) simulate(v *variant, gpus int) serving.Score {
 // advise finds what else would do instead of a GPU, and which assumptions decide that gpupool needs this many. An
 // alternative that changes nothing costs one run.
 func (p *planner) advise(needed int) {
-	none := p.dedicatedGPUs + 1
+	none := p.mostGPUs + 1
 	search := func(v *variant, guess, least, most int) int {
 		return serving.FewestGPUs(guess, least, most, func(gpus int) bool { return meetsGoal(p.simulate(v, gpus)) })
 	}

@@ -35,7 +35,7 @@ const DefaultHostMemory = "950GiB"
 const (
 	pooled    = "gpupool"   // models share GPUs and sleep when idle
 	static    = "static"    // all models stay awake, packed onto shared GPUs
-	dedicated = "dedicated" // each replica has its own GPUs
+	dedicated = "dedicated" // each replica that the load needs has its own GPUs
 )
 
 // Plan is the capacity that each placement needs to serve a request log.
@@ -77,11 +77,11 @@ type planner struct {
 	measured  map[string]serving.Measured
 	noReloads bool
 
-	gpus          int   // how many GPUs the hosts have in total
-	dedicatedGPUs int   // how many are needed if each replica has its own
-	asleepMiB     int64 // host memory with every model asleep
-	needsPins     bool  // the goal is met only if no model is swapped
-	tooLarge      bool  // a model fits no host
+	gpus      int   // how many GPUs the hosts have in total
+	mostGPUs  int   // how many the models can use, with all the copies that they may have
+	asleepMiB int64 // host memory with the replicas that the load needs asleep
+	needsPins bool  // the goal is met only if no model is swapped
+	tooLarge  bool  // a model fits no host
 }
 
 // Make computes the plan for a request log.
@@ -120,15 +120,14 @@ func Make(ctx context.Context, o Options) (_ *Plan, err error) {
 	return &p.Plan, ctx.Err()
 }
 
-// addModel adds a model's dedicated GPUs and host memory to the totals, and checks that it fits a host.
+// addModel adds a model to the plan, and checks that it fits a host.
 func (p *planner) addModel(m serving.Model, adapter bool, cpuMiB int64) {
 	x := Model{Name: m.Name}
 	memory := m.Memory
 	if !adapter {
 		x.GPUs = max(memory.Devices, 1)
 		x.WeightsMiB = memory.WeightsMiB
-		p.dedicatedGPUs += x.GPUs * max(m.MaxReplicas, 1)
-		p.asleepMiB += (memory.ProcessMiB() + memory.WeightsMiB) * int64(max(m.MaxReplicas, 1))
+		p.mostGPUs += x.GPUs * max(m.MaxReplicas, 1)
 	}
 	p.Models = append(p.Models, x)
 	if cpuMiB > p.costs.HostMiB {
@@ -176,17 +175,24 @@ func (p *planner) compare(ctx context.Context) {
 
 	p.earlyStop = fullRun
 	p.earlyStop.GoodputGoal = serving.GoodputGoal
-	// search returns the fewest GPUs on which a placement meets the goal, or dedicatedGPUs+1 if even dedicatedGPUs are
-	// too few. It tries guess first, and records every run.
-	search := func(name string, policy serving.Policy, guess int) int {
-		return serving.FewestGPUs(guess, 1, p.dedicatedGPUs+1, func(gpus int) bool {
+	// search returns the fewest GPUs on which a placement meets the goal, or most+1 if even those are too few. It tries
+	// guess first, and records every run.
+	search := func(name string, policy serving.Policy, t *serving.Traffic, guess, most int) int {
+		return serving.FewestGPUs(guess, 1, most+1, func(gpus int) bool {
 			return meetsGoal(p.record(name, gpus, policy(t, gpus, p.costs, p.earlyStop)).score)
 		})
 	}
 
-	p.record(dedicated, p.dedicatedGPUs, serving.Static(t, p.dedicatedGPUs, p.costs, p.earlyStop))
-	staticGPUs := search(static, serving.Static, 1 /* guess */)
-	search(pooled, serving.Gpupool, staticGPUs/3 /* guess */)
+	baselines := serving.NewBaselines(t, p.costs, p.earlyStop)
+	sized, alone := baselines.SizedTraffic(), baselines.Dedicated()
+	for i, m := range sized.Models {
+		if sized.Base[i] == i {
+			p.asleepMiB += (m.Memory.ProcessMiB() + m.Memory.WeightsMiB) * int64(m.MaxReplicas)
+		}
+	}
+	p.record(dedicated, alone.PeakGPUs, alone)
+	staticGPUs := search(static, serving.Static, sized, 1 /* guess */, alone.PeakGPUs)
+	search(pooled, serving.Gpupool, t, staticGPUs/3 /* guess */, p.mostGPUs)
 	p.AllHostsRun = p.record(pooled, p.gpus, <-onHosts)
 	if r := p.Placements[pooled]; r != nil && r.GPUs <= staticGPUs {
 		return

@@ -95,6 +95,7 @@ func TestPlans(t *testing.T) {
 		{"quiet models share a GPU", h100s, models(6, large), quiet(6), []string{gpus(1, 3, 6), "saves 2 of the 3"}},
 		{"the hosts suffice only for gpupool", "2xH100-80GB", models(6, large), quiet(6), []string{gpus(1, "null", "null"), `"static":{"gpus":3`}},
 		{"one busy model", h100s, models(1, small), poisson(1, 1, time.Minute), []string{gpus(1, 1, 1), "saves nothing"}},
+		{"a limit of copies is no need", h100s, models(2, small+", copies: 4"), quiet(2), []string{gpus(1, 1, 2)}},
 		{"one request", h100s, models(1, small), header + "12:00:00,m0,5,5\n", []string{gpus(1, 1, 1), `"requests":1,`}},
 		{"unused models save nothing", h100s, models(9, large), quiet(1), []string{gpus(1, 1, 1), "8 configured models"}},
 		{"rare requests find warm engines", h100s, models(2, small), poisson(2, 1e-4, 24*time.Hour), []string{gpus(1, 1, 2), "saves nothing"}},

@@ -12,7 +12,7 @@ const assumptions = slo.Definition + ` The limits are each model's first_token a
 This is a simulation with the real scheduler, and has not been checked on a real GPU. Step times are extrapolated from published H800 profiles by each model's size and the GPU's data sheet. Unless measured or given, starts, sleeps, wakes and reloads take vLLM's published times. Reloads need vLLM 0.36.
 The server is already running: an hour of warm-up, which repeats the start of the log, does not count.
 Every request streams and computes its whole prompt, so agents and long conversations will do better. Fine-tunes do not share engines.
-Static placement keeps every model awake, packed as tightly as memory and load allow, whatever its memory flags. Dedicated placement gives each of a model's copies its own GPUs.`
+Static placement keeps every model awake, packed as tightly as memory and load allow, whatever its memory flags. Dedicated placement gives each copy its own GPUs. Both run the copies that the load needs, however many a model may have.`
 
 func gib(mib int64) string { return fmt.Sprintf("%.1f GiB", float64(mib)/1024) }
 
@@ -25,7 +25,7 @@ func (p *Plan) addSummaryf(format string, args ...any) {
 // within their SLOs. A placement's run is nil if it does not reach that goal.
 func (p *planner) summarize() {
 	pooledRun, staticRun := p.Placements[pooled], p.Placements[static]
-	caveats, needed := p.Summary, p.dedicatedGPUs+1
+	caveats, needed := p.Summary, p.mostGPUs+1
 	p.Summary = nil // The answer comes first.
 	if pooledRun != nil {
 		needed = pooledRun.GPUs

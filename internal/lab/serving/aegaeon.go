@@ -133,7 +133,7 @@ func (ag *aegaeon) onPrefillDone(gpu int) {
 	req.generated = 1
 	// Record one token, both in the client's stream and for the SLO attainment.
 	req.client.receive(ag.now.Sub(req.arrival), 0 /* interval */, 1 /* token */)
-	req.addTokens(ag.objectives, ag.now, 0 /* interval */, 1 /* token */, &ag.scoreboard)
+	req.addTokens(&ag.objectives, ag.now, 0 /* interval */, 1 /* token */, ag.scoreboard)
 	if req.Output == 1 {
 		ag.finish(req, true) // The response is complete.
 	} else {

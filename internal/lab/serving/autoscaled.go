@@ -1,6 +1,7 @@
 package serving
 
 import (
+	"cmp"
 	"math"
 	"slices"
 	"time"
@@ -17,6 +18,9 @@ func autoscaledScenarios() []Scenario {
 		{"autoscaled-team", 0.97, 64, TeamWarmUp, ownedLoad("team-production").autoscaled(0)},
 		{"autoscaled-cluster", 0.98, 208, 15 * time.Minute, ownedLoad("cluster-production").autoscaled(0)},
 		{"autoscaled-peak", 0.95, 32, 75 * time.Minute, generator(peakLoad).autoscaled(0)},
+		{"autoscaled-steady", 0, 208, time.Hour, busyCluster().steady(3 * time.Hour).autoscaled(0)},
+		{"autoscaled-trace", 0, 208, time.Hour, busyCluster().traced(workload.ServeGenLength).autoscaled(0)},
+		{"autoscaled-growth", 0, 64, TeamWarmUp, generator(growthLoad).autoscaled(0)},
 	}
 	for _, s := range []Scenario{
 		{"daily-office-forty", 0, 16, 0, ownedLoad("office-forty")},
@@ -54,6 +58,53 @@ func peakLoad(seed uint64) (*Traffic, ClusterConfig, error) {
 		}
 		return 1.0 / 30
 	})
+}
+
+// growthLoad is a 70B whose load rises from 4 to 12 requests a second, after sixteen quiet models have spread over the
+// workers.
+func growthLoad(seed uint64) (*Traffic, ClusterConfig, error) {
+	d := h100(64, 2000, Group{1, "70b4", "conv", 12, 12}, Group{8, "70b4", "conv", 0.02, 1}, Group{8, "8b", "conv", DefaultRatePerModel, 1})
+	t, c, err := d.varying(seed, 2*time.Hour, gpusPerHost, func(hour float64, model int) float64 {
+		if model > 0 {
+			return 1
+		}
+		return max(hour-0.5, 1.0/3)
+	})
+	c.Unmeasured = true
+	return t, c, err
+}
+
+// traced generates the deployment's chat on the rates and bursts of ServeGen's clients, in pods. The busiest model
+// follows the busiest client, scaled to its own mean rate, and so on. Seed 1 is the trace's first day.
+func (d Deployment) traced(length time.Duration) generator {
+	return func(seed uint64) (*Traffic, ClusterConfig, error) {
+		t, _, err := d.Generate(seed, 0)
+		if err != nil {
+			return nil, ClusterConfig{}, err
+		}
+		clients, err := workload.ServeGenDay(seed - 1)
+		var rates []float64
+		var byRate []int
+		for _, g := range d.Groups {
+			for range g.Count {
+				rates, byRate = append(rates, g.Load), append(byRate, len(byRate))
+			}
+		}
+		slices.SortStableFunc(byRate, func(a, b int) int { return cmp.Compare(rates[b], rates[a]) })
+		rng := stats.NewRand(seed, 9)
+		for i, model := range byRate[:min(len(byRate), len(clients))] {
+			for _, r := range clients[i].DrawChat(rng, rates[model]) {
+				if r.At < length {
+					r.At, r.Model = t.From+r.At, model
+					t.Models[model].truncate(&r)
+					t.Requests = append(t.Requests, r)
+				}
+			}
+		}
+		workload.SortByTime(t.Requests)
+		t.FollowUpsUntil = t.From + length
+		return t, clusterPods(), err
+	}
 }
 
 // curveLoad is one reasoning model, whose load rises to 4 requests a second in two hours, falls again, and stays low.

@@ -184,7 +184,7 @@ func (b *batcher) runUntil(now work.Time) {
 // emit delivers n tokens of a request at equal intervals.
 func (b *batcher) emit(req *request, at work.Time, interval time.Duration, n int) {
 	req.generated += n
-	req.addTokens(b.sim.objectives, at, interval, n, &b.sim.scoreboard)
+	req.addTokens(&b.sim.objectives, at, interval, n, b.sim.scoreboard)
 	req.client.receive(at.Sub(req.arrival), interval, n)
 }
 

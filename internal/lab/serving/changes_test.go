@@ -420,22 +420,27 @@ func (run *changeRun) drawEvents(rng *rand.Rand, at time.Duration, hosts []int, 
 	}
 }
 
-// violation returns the first property that a run breaks, or "".
+// violation returns the properties that a run breaks, or "".
 func (run *changeRun) violation() string {
+	var all []string
 	failed, cut, example := run.with.losses()
-	switch {
-	case run.stuck:
-		return "it is stuck or out of memory"
-	case cut > 0:
-		return fmt.Sprint("streams were cut: ", cut)
-	case run.with.stale > 0:
-		return fmt.Sprint("an old revision took requests: ", run.with.stale)
-	case failed > 0:
-		return fmt.Sprint("requests failed: ", failed, ", ", example)
-	case run.hasRoom && run.loss > 0.02 || run.loss > 0.10:
-		return fmt.Sprintf("good requests fell: %.1f points", 100*run.loss)
+	if run.stuck {
+		all = append(all, "it is stuck or out of memory")
 	}
-	return run.invariants.violation
+	if cut > 0 {
+		all = append(all, fmt.Sprint("streams were cut: ", cut))
+	}
+	if run.with.stale > 0 {
+		all = append(all, fmt.Sprint("an old revision took requests: ", run.with.stale))
+	}
+	if failed > 0 {
+		all = append(all, fmt.Sprint("requests failed: ", failed))
+		run.story += "; for example " + fmt.Sprint(example)
+	}
+	if run.hasRoom && run.loss > 0.02 || run.loss > 0.10 {
+		all = append(all, fmt.Sprintf("good requests fell: %.1f points", 100*run.loss))
+	}
+	return violations(append(all, run.invariants.violation)...)
 }
 
 // TestChanges compares drawn deployments with and without changes to their models. GPUPOOL_SEED selects others, and
@@ -461,7 +466,8 @@ func TestChanges(t *testing.T) {
 	defer func() { t.Logf("%d requests failed on engines that no probe could judge", excused) }()
 	for _, seed := range seeds {
 		run, overloaded := drawChanges(seed, "")
-		judge(t, seed, run.violation(), run.story)
+		violation := run.violation()
+		judge(t, seed, violation, run.story)
 		if run.with.pending() > 0 {
 			unfinished++
 			t.Logf("seed %d: the traffic ended before the rollout: %s", seed, run.story)
@@ -487,7 +493,7 @@ func TestChangesCatchBugs(t *testing.T) {
 	} {
 		t.Run(bug, func(t *testing.T) {
 			for seed := uint64(0); seed < 100; seed += 2 {
-				if run, _ := drawChanges(seed, bug); strings.HasPrefix(run.violation(), want) {
+				if run, _ := drawChanges(seed, bug); strings.Contains(run.violation(), want) {
 					t.Logf("seed %d: %s", seed, run.violation())
 					return
 				}

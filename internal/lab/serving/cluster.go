@@ -19,7 +19,8 @@ type ClusterConfig struct {
 	HostMiB  int64         // memory of each host
 	HostGPUs int           // 0 means gpusPerHost
 
-	ReloadPerGiB time.Duration // for reading weights from the disk of a host; 0 leaves it to package cost
+	ReloadPerGiB time.Duration // for an engine's loader to read weights; 0 leaves it to package cost
+	DiskPerGiB   time.Duration // for a host's disk to deliver them; 0 means as fast as the loader
 
 	Pods       bool // each worker has the memory limit that its pod would get on Kubernetes
 	Unmeasured bool // workers cannot tell how much GPU memory an engine holds
@@ -98,7 +99,9 @@ type cluster struct {
 	peakHostMiB        int64
 	heldGPUs, peakGPUs int
 	held               heldMeter
-	diskFreeAt         map[string]work.Time // by host
+	diskReads          map[string][]diskRead // by host, in order
+	observer           observer
+	isBaseline         bool // its scheduler reads neither tokens nor metrics, so none are reported
 
 	lastTurn                        map[uint64]*request // by session
 	historyTokens, recomputedTokens int                 // tokens of conversation history: total, and recomputed
@@ -124,7 +127,7 @@ func newCluster(t *Traffic, c ClusterConfig, o Objectives, s scheduler) *cluster
 		simulation: newSimulation(t, c, o),
 		sched:      s,
 		workers:    map[schedule.WorkerID]*simWorker{},
-		diskFreeAt: map[string]work.Time{},
+		diskReads:  map[string][]diskRead{},
 		lastTurn:   map[uint64]*request{},
 	}
 	var all []schedule.Model
@@ -132,6 +135,7 @@ func newCluster(t *Traffic, c ClusterConfig, o Objectives, s scheduler) *cluster
 		// The scheduler gets the default time estimates, which may differ from the times that the simulation uses.
 		model := schedule.Model{
 			Name:               engineName(i),
+			Family:             m.family,
 			Memory:             m.Memory,
 			Times:              ClusterConfig{}.times(&m),
 			MaxReplicas:        m.MaxReplicas,
@@ -158,6 +162,12 @@ func newCluster(t *Traffic, c ClusterConfig, o Objectives, s scheduler) *cluster
 	}
 	// Queued, not sent: pinned models request workers at once, and pool is not set yet.
 	cl.post(schedule.ModelsChanged{All: all})
+	return cl
+}
+
+func newBaselineCluster(t *Traffic, c ClusterConfig, o Objectives, s scheduler) *cluster {
+	cl := newCluster(t, c, o, s)
+	cl.isBaseline = true
 	return cl
 }
 
@@ -212,6 +222,11 @@ func (cl *cluster) addWorker(id schedule.WorkerID, host string, gpus int) *simWo
 // removeWorker removes a worker and its engines, and notifies the scheduler.
 func (cl *cluster) removeWorker(id schedule.WorkerID) {
 	cl.post(schedule.WorkerExited{Worker: id})
+	cl.dropWorker(id)
+	cl.flush()
+}
+
+func (cl *cluster) dropWorker(id schedule.WorkerID) {
 	for _, e := range slices.Clone(cl.engines) {
 		if e.worker.ID == id {
 			cl.removeEngine(e)
@@ -222,7 +237,6 @@ func (cl *cluster) removeWorker(id schedule.WorkerID) {
 		cl.heldGPUs -= w.Devices
 	}
 	delete(cl.workers, id)
-	cl.flush()
 }
 
 // abort fails a request that no engine is computing.
@@ -270,7 +284,7 @@ func (cl *cluster) run() Score {
 		at := earliest(earliest(cl.events.next(), cl.sched.Next()), nextArrival)
 		if cl.pool != nil {
 			if t := cl.pool.next(); t != 0 && t == earliest(t, at) && cl.unfinished > 0 {
-				cl.now = max(cl.now, t)
+				cl.advanceClock(t)
 				cl.pool.step()
 				continue
 			}
@@ -278,7 +292,7 @@ func (cl *cluster) run() Score {
 		if !cl.shouldContinue(at) {
 			return cl.finalScore()
 		}
-		cl.now = max(cl.now, at)
+		cl.advanceClock(at)
 		switch at {
 		case nextArrival:
 			cl.send(cl.arrivalEvent(cl.takeArrival(cl.now)))
@@ -300,7 +314,7 @@ func (cl *cluster) finalScore() Score {
 	s := cl.result(batchers)
 	s.Overcommits = cl.overcommits
 	s.PeakGPUs = cl.peakGPUs
-	s.MeanGPUs, s.MeanHosts = cl.meanHeld()
+	s.MeanGPUs, s.MeanHosts, s.StartsPerHour = cl.meanHeld()
 	s.HostMiB = cl.peakHostMiB
 	s.RecomputedHistory = float64(cl.recomputedTokens) / float64(max(cl.historyTokens, 1))
 	return s

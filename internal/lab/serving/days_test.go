@@ -1,7 +1,6 @@
 package serving
 
 import (
-	"cmp"
 	"fmt"
 	"math"
 	"math/rand/v2"
@@ -147,7 +146,7 @@ func TestNeverWorseOverDays(t *testing.T) {
 		p := d.pool(rng, o)
 		v := watchInvariants(p)
 		s := p.run()
-		judge(t, seed, cmp.Or(v.violation, moreFailures(s.Failed, d.opponentFailed)), d)
+		judge(t, seed, violations(v.violation, moreFailures(s.Failed, d.opponentFailed)), d)
 		if s.Overcommits > 0 && d.sizeError != 0 {
 			t.Logf("seed %d is exempt: with wrong sizes, engines exceeded the usable memory %d times", seed, s.Overcommits)
 		}

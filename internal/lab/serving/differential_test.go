@@ -1,7 +1,6 @@
 package serving
 
 import (
-	"cmp"
 	"math"
 	"math/rand/v2"
 	"os"
@@ -81,7 +80,7 @@ func TestNeverWorseThanStatic(t *testing.T) {
 	for seed := first; len(losses) < n; seed++ {
 		d, static := drawServable(seed)
 		s, violation := serve(t, d, seed)
-		judge(t, seed, cmp.Or(violation, moreFailures(s.Failed, static.Failed)), d)
+		judge(t, seed, violations(violation, moreFailures(s.Failed, static.Failed)), d)
 		loss := static.ClientSLO.Good - s.ClientSLO.Good
 		losses = append(losses, loss)
 		if loss > 0.02 {

@@ -115,6 +115,7 @@ func (e *simEngine) asleepGPUMiB() int64 {
 // otherwise.
 func (cl *cluster) removeEngine(e *simEngine) {
 	cl.pause(e)
+	cl.abandonRead(e)
 	delete(e.worker.engines, e.startCmd.EngineName)
 	e.transitionSeq = 0 // Ignore the end of any transition in progress.
 	cl.engines = without(cl.engines, e)
@@ -135,30 +136,42 @@ func without[T comparable](list []T, x T) []T {
 	return slices.DeleteFunc(list, func(y T) bool { return y == x })
 }
 
-// startTransition starts, wakes, sleeps or stops an engine. Reloading an engine with the weights of another model of
-// the same family is not simulated.
+// startEngine adds an engine that has its whole start before it.
+func (cl *cluster) startEngine(c schedule.SetEngineState, published time.Duration) *simEngine {
+	e := cl.addEngine(c)
+	e.startTime = cl.startTime(e, published)
+	e.startupLeft = e.startTime
+	if cl.startFault != nil {
+		failure, share := cl.startFault(c)
+		e.failure, e.startupLeft = failure, work.Seconds(share*e.startTime.Seconds())
+	}
+	if cl.isMeasuring() {
+		cl.held.starts++
+	}
+	return e
+}
+
+// startTransition starts, wakes, sleeps or stops an engine.
 func (cl *cluster) startTransition(c schedule.SetEngineState) {
 	times := cl.costs.times(&cl.traffic.Models[parseNumericName(c.EngineName)])
+	if c.ReloadFrom != "" {
+		cl.takeOver(c, times.Wake)
+		return
+	}
 	e := cl.workers[c.Worker].engines[c.EngineName]
 	transfer := time.Duration(0) // time to copy the weights over PCIe
 	switch {
 	case e == nil && c.State == schedule.Cold: // It has failed.
 		return
 	case e == nil:
-		e = cl.addEngine(c)
-		// Published start times include reading the weights from an idle disk. A faster one does little for Python's engines.
-		if extra := cl.readWeights(e) - e.spec.Memory.ReadTime(cost.ReloadPerGiB); extra > 0 || !e.spec.Memory.Python {
-			times.Start = max(times.Start+extra, times.Start/4)
-		}
-		e.startTime, e.startupLeft = times.Start, times.Start
-		if cl.startFault != nil {
-			failure, share := cl.startFault(c)
-			e.failure, e.startupLeft = failure, work.Seconds(share*times.Start.Seconds())
-		}
+		e = cl.startEngine(c, times.Start)
 	case e.Phase() == phase.Starting: // A start is interrupted: remember how much remains.
 		e.startupLeft = max(e.transitionEnd.Sub(cl.now), 1) // At least 1 ns, because 0 means ready.
 	}
 	cl.pause(e)
+	if c.State == schedule.Cold {
+		cl.abandonRead(e)
+	}
 
 	// Work out how long the transition takes, and which memory the engine holds during it.
 	to := e.Toward(c.State)
@@ -183,7 +196,7 @@ func (cl *cluster) startTransition(c schedule.SetEngineState) {
 		}
 		e.transitionEnd = cl.now.Add(e.startupLeft)
 		if e.Weights() == phase.OnDisk {
-			e.transitionEnd = cl.now.Add(reloadBase + cl.readWeights(e))
+			e.transitionEnd = cl.now.Add(cl.reloadTime(e))
 		} else if e.startupLeft == 0 {
 			transfer = times.Wake
 		}
@@ -323,6 +336,9 @@ func (cl *cluster) status(e *simEngine) schedule.EngineObserved {
 		GPUMiB:      gpuMiB,
 		OnDisk:      e.Weights() == phase.OnDisk,
 		HostMiB:     e.hostMiB,
-		Abilities:   schedule.Abilities{CanSleep: m.CanSleep, CanRestOnDisk: m.CanRestOnDisk, CanSleepMidRequest: m.CanSleep && !cl.costs.NoPause},
+		Abilities: schedule.Abilities{
+			CanSleep: m.CanSleep, CanRestOnDisk: m.CanRestOnDisk, CanSleepMidRequest: m.CanSleep && !cl.costs.NoPause,
+			CanReloadWeights: e.spec.family != "",
+		},
 	}
 }

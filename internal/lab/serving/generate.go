@@ -42,7 +42,7 @@ func (cl *cluster) advance(e *simEngine) {
 	e.cache.gpu.trim(free) // The prefix cache keeps only the space that running requests leave.
 
 	// Report the engine's metrics at most once a second.
-	if cl.now >= e.lastPolled.Add(time.Second) {
+	if !cl.isBaseline && cl.now >= e.lastPolled.Add(time.Second) {
 		e.lastPolled = cl.now
 		usage := schedule.EngineUsage{
 			Worker:         e.worker.ID,
@@ -175,8 +175,8 @@ func (e *simEngine) useAdapter(adapter int, now work.Time) time.Duration {
 
 // report notifies the scheduler of new tokens and finished requests.
 func (cl *cluster) report(running []*request) {
-	for _, req := range running {
-		cl.reportTokens(req)
+	for i := 0; i < len(running) && !cl.isBaseline; i++ {
+		cl.reportTokens(running[i])
 	}
 	for _, req := range cl.ended {
 		cl.reportTokens(req)

@@ -4,13 +4,19 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/work"
-	"github.com/gpupool/gpupool/internal/models/schedule"
 )
 
-// heldMeter integrates what the workers hold, from the end of the warm-up until the last arrival.
+// heldMeter integrates what the workers hold, and counts the starts of engines, from the end of the warm-up until the last arrival.
 type heldMeter struct {
 	at                               work.Time
 	seconds, gpuSeconds, hostSeconds float64
+	starts                           int
+}
+
+// isMeasuring reports whether the warm-up has ended, and requests still arrive.
+func (cl *cluster) isMeasuring() bool {
+	elapsed := cl.now.Sub(epoch) - cl.traffic.From
+	return len(cl.traffic.Requests) > 0 && cl.objectives.WarmUp <= elapsed && elapsed <= cl.traffic.Length()
 }
 
 // accrueHeld brings the meter up to now. Call it before a worker joins or leaves.
@@ -34,18 +40,8 @@ func (cl *cluster) accrueHeld() {
 	h.hostSeconds += seconds * float64(len(hosts))
 }
 
-func (cl *cluster) meanHeld() (gpus, hosts float64) {
+func (cl *cluster) meanHeld() (gpus, hosts, startsPerHour float64) {
 	cl.accrueHeld()
 	seconds := max(cl.held.seconds, 1)
-	return cl.held.gpuSeconds / seconds, cl.held.hostSeconds / seconds
-}
-
-// NeedByMinute serves traffic as Gpupool does, and returns what "gpupool models" would say at the end of each minute.
-func NeedByMinute(t *Traffic, gpus int, c ClusterConfig, o Objectives) (all []schedule.Need) {
-	p := newPool(t, gpus, c, o)
-	for at := time.Minute; at < t.Length(); at += time.Minute {
-		p.after(t.From+at, func() { all = append(all, p.control.Needs(p.now)...) })
-	}
-	p.run()
-	return all
+	return cl.held.gpuSeconds / seconds, cl.held.hostSeconds / seconds, float64(cl.held.starts) * time.Hour.Seconds() / seconds
 }

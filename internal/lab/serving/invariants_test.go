@@ -61,7 +61,8 @@ func (v *invariants) checkStop(now work.Time, e *simEngine, why schedule.Reason)
 	return ""
 }
 
-// judge fails the test if a seed has a violation that is not in the list of known failures, or lacks one that is.
+// judge fails the test if a seed has a violation that is not in the list of known failures, or lacks one that is. A known
+// failure must be the same to the request, except on a machine that computes differently, where its kind must be.
 func judge(t *testing.T, seed uint64, violation string, story any) {
 	t.Helper()
 	list, err := os.ReadFile("testdata/known-failures.txt")
@@ -70,15 +71,20 @@ func judge(t *testing.T, seed uint64, violation string, story any) {
 	}
 	_, known, listed := strings.Cut(string(list), fmt.Sprintf("\n%s %d ", t.Name(), seed))
 	known, _, _ = strings.Cut(known, "\n")
+	kind, _, _ := strings.Cut(known, ":")
+	isExact := !listed || readRecording(t, scoreboardFile).floatingPoint == floatingPoint()
 	switch {
-	case listed && violation == "":
+	case listed && violation == "" && isExact:
 		t.Errorf("seed %d passes now: delete it from known-failures.txt", seed)
-	case listed && strings.HasPrefix(violation, known):
+	case listed && violation == known, !isExact && strings.HasPrefix(violation, kind):
 		t.Logf("seed %d, a known failure: %s", seed, violation)
 	case violation != "":
 		t.Errorf("seed %d: %s: %v", seed, violation, story)
 	}
 }
+
+// violations joins those that are not "", so that a known failure hides no other.
+func violations(all ...string) string { return strings.Join(without(all, ""), "; ") }
 
 // moreFailures is the violation of a run that fails more requests than its opponent, or "".
 func moreFailures(ours, theirs int) string {

@@ -82,7 +82,7 @@ func (l *Live) measure(ctx context.Context, api *client.Client) (Score, error) {
 			err := streamCompletion(ctx, api, q, func() {
 				mu.Lock()
 				defer mu.Unlock()
-				m.addTokens(l.Objectives, epoch.Add(time.Since(start)), 0 /* interval */, 1 /* token */, board)
+				m.addTokens(&l.Objectives, epoch.Add(time.Since(start)), 0 /* interval */, 1 /* token */, board)
 			})
 			mu.Lock()
 			defer mu.Unlock()

@@ -56,37 +56,33 @@ func Static(t *Traffic, gpus int, c ClusterConfig, o Objectives) Score {
 	return runFixedPlacement(t, gpus, c, o, false /* allowSwap */)
 }
 
-// runFixedPlacement simulates a fixed assignment of engines to GPUs, with as many replicas as fit. It tries a
-// load-balanced placement first, then one that relies on swapping (if allowed), and finally first-fit packing.
+// runFixedPlacement simulates a fixed assignment of engines to GPUs, with as many replicas as fit.
 func runFixedPlacement(t *Traffic, gpus int, c ClusterConfig, o Objectives, allowSwap bool) Score {
 	c.Pods = false // Its one worker has the whole host.
 	mostReplicated := slices.MaxFunc(t.Models, func(a, b Model) int { return a.MaxReplicas - b.MaxReplicas })
 	for replicas := max(mostReplicated.MaxReplicas, 1); replicas > 0; replicas-- {
 		l := newLRU(t, c, replicas, allowSwap)
-		if l.place(gpus, 1 /* balance */, false /* allowSwap */) || // balanced, with all engines awake
-			allowSwap && l.place(gpus, 1 /* balance */, true /* allowSwap */) || // balanced, with swapping
-			l.place(gpus, 0 /* balance */, allowSwap) { // first fit
-			return l.start(newCluster(t, c, o, l), allowSwap).run()
+		if l.placeSomehow(gpus, allowSwap) {
+			return c.holding(gpus, l.start(newBaselineCluster(t, c, o, l), allowSwap).run())
 		}
 	}
 	return Score{EndedEarly: true}
 }
 
-// newLRU sizes the engines, and sorts them with the largest first.
-func newLRU(t *Traffic, c ClusterConfig, maxReplicas int, allowSwap bool) *lru {
-	const (
-		agentLoad = 0.3 // Fraction of time that an agent has a request in flight; otherwise it waits for tools or its user.
-		hotLoad   = 8   // A model with this many requests in flight gets dedicated GPUs.
-	)
-	l := &lru{
-		hostGPUs:  c.hostGPUs(),
-		usableMiB: cost.Usable(c.deviceMiB()),
-		replicas:  map[string][]*lruEngine{},
-		requests:  map[schedule.RequestID]*lruEngine{},
-		sessions:  map[uint64]*lruEngine{},
-	}
+// placeSomehow tries a load-balanced placement first, then one that relies on swapping (if allowed), and finally
+// first-fit packing.
+func (l *lru) placeSomehow(gpus int, allowSwap bool) bool {
+	return l.place(gpus, 1 /* balance */, false /* allowSwap */) ||
+		allowSwap && l.place(gpus, 1 /* balance */, true /* allowSwap */) ||
+		l.place(gpus, 0 /* balance */, allowSwap)
+}
 
-	// Estimate each model's mean number of requests in flight.
+// hotLoad is the requests in flight from which a model gets dedicated GPUs.
+const hotLoad = 8
+
+// meanInFlight estimates each model's mean number of requests in flight, with those of its LoRA adapters.
+func (t *Traffic) meanInFlight() []float64 {
+	const agentLoad = 0.3 // Fraction of time that an agent has a request in flight; otherwise it waits for tools or its user.
 	loads := make([]float64, len(t.Models))
 	length := t.Length()
 	for _, r := range t.Requests {
@@ -97,7 +93,20 @@ func newLRU(t *Traffic, c ClusterConfig, maxReplicas int, allowSwap bool) *lru {
 		}
 		loads[t.base(r.Model)] += load
 	}
+	return loads
+}
 
+// newLRU sizes the engines, and sorts them with the largest first.
+func newLRU(t *Traffic, c ClusterConfig, maxReplicas int, allowSwap bool) *lru {
+	l := &lru{
+		hostGPUs:  c.hostGPUs(),
+		usableMiB: cost.Usable(c.deviceMiB()),
+		replicas:  map[string][]*lruEngine{},
+		requests:  map[schedule.RequestID]*lruEngine{},
+		sessions:  map[uint64]*lruEngine{},
+	}
+
+	loads := t.meanInFlight()
 	for i, m := range t.Models {
 		n := min(max(m.MaxReplicas, 1), maxReplicas)
 		name := engineName(i)

@@ -18,6 +18,9 @@ type Objectives struct {
 	// disabled the run always completes.
 	AttainmentGoal, GoodputGoal float64
 
+	// KindGoal ends a run once a kind of model (see modelKind) cannot get that share of good requests. Zero disables it.
+	KindGoal float64
+
 	Cancelled func() error // ends a run early; may be nil
 }
 
@@ -41,6 +44,12 @@ type Score struct {
 	MeanGPUs, MeanHosts     float64                // held by workers, from the warm-up until the last arrival
 	GoodFromStart           float64                // share of good requests, including the warm-up
 	EndedEarly              bool                   // if set, the figures are partial
+
+	StartsPerHour float64 // of engines, in the same period as MeanGPUs
+	WorstKind     string  // the models of one size and a similar load whose requests were least often good
+	WorstKindGood float64 // their share of good requests after the warm-up
+
+	board *scoreboard // see combine
 }
 
 // meter computes one request's SLO attainment as Aegaeon defines it (SOSP '25). The client reads one token per
@@ -60,7 +69,7 @@ type meter struct {
 }
 
 // addTokens records n tokens at equal intervals, starting at the given time.
-func (m *meter) addTokens(o Objectives, at work.Time, interval time.Duration, n int, board *scoreboard) {
+func (m *meter) addTokens(o *Objectives, at work.Time, interval time.Duration, n int, board *scoreboard) {
 	if m.tokenCount == 0 {
 		m.runStart = m.arrival
 		m.deadline = o.TTFT
@@ -68,7 +77,9 @@ func (m *meter) addTokens(o Objectives, at work.Time, interval time.Duration, n 
 	} else {
 		board.addGaps(at.Sub(m.lastToken), 1)
 	}
-	board.addGaps(interval, n-1)
+	if n > 1 {
+		board.addGaps(interval, n-1)
+	}
 	m.tokenCount += n
 	m.lastToken = at.Add(time.Duration(n-1) * interval)
 
@@ -115,6 +126,7 @@ type scoreboard struct {
 	gaps              []int // histogram of inter-token latency, by millisecond
 	gapCount          int
 	byModel           map[string]*slo.Tally // by Model.Name
+	byKind            map[modelKind]kindTally
 	attainmentSum     float64
 	recorded          int
 	switches          int
@@ -122,6 +134,10 @@ type scoreboard struct {
 	failedOrMissedSLO int      // among the requests in sloTally
 	failed, good      int      // from the first request
 	windows           []window // by arrival time
+}
+
+func newScoreboard() *scoreboard {
+	return &scoreboard{byModel: map[string]*slo.Tally{}, byKind: map[modelKind]kindTally{}}
 }
 
 // window sums the attainment of the requests that arrived in one windowLength.
@@ -152,7 +168,9 @@ func (b *scoreboard) score() Score {
 		Requests:      b.recorded,
 		Failed:        b.failed,
 		ClientSLO:     b.sloTally.Summary(),
+		board:         b,
 	}
+	s.WorstKind, s.WorstKindGood = worstKind(b.byKind)
 	for _, w := range b.windows {
 		if w.n > 0 {
 			s.SortedWindowAttainments = append(s.SortedWindowAttainments, w.sum/float64(w.n))
@@ -179,8 +197,10 @@ func (b *scoreboard) score() Score {
 
 // addGaps adds n inter-token gaps of the same length to the histogram.
 func (b *scoreboard) addGaps(gap time.Duration, n int) {
-	ms := int(gap.Round(time.Millisecond).Milliseconds())
-	b.gaps = append(b.gaps, make([]int, max(ms+1-len(b.gaps), 0))...) // Grow it to include bucket ms.
+	ms := int((gap + time.Millisecond/2) / time.Millisecond)
+	if ms >= len(b.gaps) {
+		b.gaps = append(b.gaps, make([]int, ms+1-len(b.gaps))...)
+	}
 	b.gaps[ms] += n
 	b.gapCount += n
 }

@@ -22,7 +22,7 @@ func TestMeter(t *testing.T) {
 	} {
 		m, o := meter{arrival: epoch}, Objectives{TTFT: x.first, ITL: x.next}
 		for _, k := range x.tokens {
-			m.addTokens(o, epoch.Add(k[0]), k[1], int(k[2]), &scoreboard{})
+			m.addTokens(&o, epoch.Add(k[0]), k[1], int(k[2]), &scoreboard{})
 		}
 		if got := m.attained(); got != x.want {
 			t.Errorf("%s: got %v, expected %v", x.name, got, x.want)
@@ -37,9 +37,9 @@ func TestTokensOneByOne(t *testing.T) {
 		every := time.Duration(ms) * time.Millisecond
 		a, b := meter{arrival: epoch}, meter{arrival: epoch}
 		at := epoch.Add(500 * time.Millisecond)
-		a.addTokens(o, at, every, 200, &scoreboard{})
+		a.addTokens(&o, at, every, 200, &scoreboard{})
 		for range 200 {
-			b.addTokens(o, at, every, 1, &scoreboard{})
+			b.addTokens(&o, at, every, 1, &scoreboard{})
 			at = at.Add(every)
 		}
 		if a != b {

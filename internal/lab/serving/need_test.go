@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/schedule"
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 )
@@ -15,13 +16,11 @@ import (
 // runWithNeed runs a pool, and returns the median of the GPUs that its models are said to need after the warm-up.
 func (p *pool) runWithNeed() (Score, int) {
 	var all []int
-	for at := p.objectives.WarmUp; at < p.traffic.Length(); at += 10 * time.Minute {
-		p.after(p.traffic.From+at, func() {
-			for _, n := range p.control.Needs(p.now) {
-				all = append(all, int(n.Needed))
-			}
-		})
-	}
+	p.observeEvery(p.objectives.WarmUp, 10*time.Minute, func(now work.Time) {
+		for _, n := range p.control.Needs(now) {
+			all = append(all, int(n.Needed))
+		}
+	})
 	s := p.run()
 	if len(all) == 0 {
 		return s, 0
@@ -30,13 +29,28 @@ func (p *pool) runWithNeed() (Score, int) {
 	return s, all[len(all)/2]
 }
 
-// TestCountIsTrue reads the GPUs needed from a run with GPUs to spare, and then limits the deployment to them.
-// GPUPOOL_SEED selects other deployments.
+// TestCountIsTrue reads the GPUs needed from a run with GPUs to spare, and then limits the deployment to them. Only the
+// first twenty deployments were used for tuning. GPUPOOL_SEED selects others.
 func TestCountIsTrue(t *testing.T) {
 	t.Parallel()
 	hosttest.Long(t)
-	first, _ := strconv.ParseUint(os.Getenv("GPUPOOL_SEED"), 10, 64)
-	right := 0
+	const tuned, unseen = 19, 16
+	wanted := map[uint64]int{0: tuned, 700: unseen}
+	if first, err := strconv.ParseUint(os.Getenv("GPUPOOL_SEED"), 10, 64); err == nil {
+		wanted = map[uint64]int{first: unseen}
+	}
+	for first, want := range wanted {
+		t.Run(strconv.FormatUint(first, 10), func(t *testing.T) {
+			t.Parallel()
+			if right := countTrue(t, first); right < want {
+				t.Errorf("want %d", want)
+			}
+		})
+	}
+}
+
+func countTrue(t *testing.T, first uint64) (right int) {
+	t.Helper()
 	for seed := first; seed < first+20; seed++ {
 		d, traffic, c := drawForCount(seed)
 		_, needed := newPool(traffic, d.GPUs, c, teamObjectives).runWithNeed()
@@ -51,9 +65,7 @@ func TestCountIsTrue(t *testing.T) {
 		t.Logf("seed %d %s: %d needed give %.1f %% good, and %d suffice: %v", seed, verdict, needed, 100*limited.ClientSLO.Good, fewest, d)
 	}
 	t.Logf("the count is true in %d of 20", right)
-	if right < 19 {
-		t.Error("want 19")
-	}
+	return right
 }
 
 // drawForCount draws a deployment that a baseline serves on a server of eight GPUs.

@@ -22,7 +22,9 @@ type relay struct {
 func (r *relay) receive(at, interval time.Duration, n int) {
 	at = max(at, r.Last)
 	if !r.buffering {
-		r.flush(at)
+		if r.buffered > 0 {
+			r.flush(at)
+		}
 		r.Add(at, interval, n)
 		return
 	}
@@ -75,7 +77,9 @@ func (sim *simulation) recordSLO(req *request, complete bool) {
 	}
 	sim.byModel[modelName].Add(&req.client.Stream, complete)
 	sim.sloTally.Add(&req.client.Stream, complete)
-	if !complete || !req.client.Good() {
+	good := complete && req.client.Good()
+	sim.countForKind(req.Model, good)
+	if !good {
 		sim.failedOrMissedSLO++
 	}
 }

@@ -20,6 +20,24 @@ func (r row) objectives() Objectives {
 	return Objectives{TTFT: cmp.Or(r.ttft, teamObjectives.TTFT), ITL: teamObjectives.ITL, WarmUp: r.WarmUp}
 }
 
+// takesHours reports whether the row has so many requests that only make check-scoreboard runs it.
+func (r row) takesHours() bool { return r.Name == "autoscaled-steady" || r.Name == "autoscaled-trace" }
+
+// smallTrace stands for those rows in CI. It is two hours of the trace, with a quarter of the models.
+const smallTrace = "small-trace"
+
+func smallTraceRow() row {
+	d := h100(52, 2000,
+		Group{1, "8b", "conv", 8, 24}, Group{1, "8b", "conv", 0.8, 4}, Group{5, "8b", "conv", DefaultRatePerModel, 1},
+		Group{1, "70b4", "conv", 8, 12}, Group{1, "70b4", "conv", 0.4, 2}, Group{3, "70b4", "conv", 0.02, 1})
+	return row{Scenario{smallTrace, 0, d.GPUs, TeamWarmUp, d.traced(2 * time.Hour).autoscaled(0)}, 0, []uint64{1, 2, 3}}
+}
+
+func rowNamed(name string) row {
+	all := allRows()
+	return all[slices.IndexFunc(all, func(r row) bool { return r.Name == name })]
+}
+
 func (g generator) with(change func(*Traffic) *Traffic) generator {
 	return func(seed uint64) (*Traffic, ClusterConfig, error) {
 		t, c, err := g(seed)
@@ -58,6 +76,7 @@ func allRows() []row {
 	slowOnce := slow
 	slowOnce.CopyOnce = true
 	all := []row{
+		smallTraceRow(),
 		server("even", 4, 0, even(once)),
 		server("stock-even", 5, 0, even(stock)),
 		server("spare", 16, 0, even(stock)),

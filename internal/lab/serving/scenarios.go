@@ -28,24 +28,51 @@ func Scenarios() []Scenario { return slices.Concat(ownedScenarios(), autoscaledS
 
 // Seeds returns the seeds from first on whose worst result is published. Those above 300 were never used for tuning.
 func (s Scenario) Seeds(first uint64) []uint64 {
-	if strings.HasPrefix(s.Name, "autoscaled") {
+	if s.HasAllBaselines() {
 		return []uint64{first, first + 1, first + 2, first + 300, first + 301}
 	}
 	return []uint64{first, first + 1, first + 100}
 }
 
+// HasAllBaselines reports whether the scenario is published beside each of the Baselines, on GPUs of their own choosing.
+func (s Scenario) HasAllBaselines() bool {
+	return strings.HasPrefix(s.Name, "autoscaled") || strings.HasPrefix(s.Name, "daily") || s.Name == "team-fine-tunes"
+}
+
+// Baselines returns the alternatives for one seed's traffic. Where they stand beside what gpupool holds by itself, they
+// may not save GPUs at the cost of one kind of model. Elsewhere they have the one goal for which gpupool's GPUs were chosen.
+func (s Scenario) Baselines(t *Traffic, c ClusterConfig, o Objectives) *Baselines {
+	if s.HasAllBaselines() {
+		o.KindGoal = 0.9
+	}
+	return NewBaselines(t, c, o)
+}
+
 func ownedScenarios() []Scenario {
-	pods := ClusterConfig{HostMiB: 2000 << 10, Pods: true, Unmeasured: true}
-	production := h100(208, 2000,
+	return slices.Concat(teams(), officeScenarios(), []Scenario{
+		{"cluster-market", 0.97, 125, 30 * time.Minute, evenLoad(1000, 45*time.Minute, clusterPods())},
+		{"cluster-production", 0.95, busyCluster().GPUs, 15 * time.Minute, busyCluster().steady(40 * time.Minute)},
+	})
+}
+
+// clusterPods are workers in pods that cannot measure GPU memory.
+func clusterPods() ClusterConfig {
+	return ClusterConfig{HostMiB: 2000 << 10, Pods: true, Unmeasured: true}
+}
+
+// busyCluster is 47 models at 79 requests a second, most of which go to six of them.
+func busyCluster() Deployment {
+	return h100(208, 2000,
 		Group{3, "8b", "conv", 16, 24}, Group{5, "8b", "conv", 0.8, 4}, Group{20, "8b", "conv", DefaultRatePerModel, 1},
 		Group{3, "70b4", "conv", 8, 12}, Group{4, "70b4", "conv", 0.4, 2}, Group{12, "70b4", "conv", 0.02, 1})
-	return slices.Concat(teams(), officeScenarios(), []Scenario{
-		{"cluster-market", 0.97, 125, 30 * time.Minute, evenLoad(1000, 45*time.Minute, pods)},
-		{"cluster-production", 0.95, production.GPUs, 15 * time.Minute, func(seed uint64) (*Traffic, ClusterConfig, error) {
-			t, _, err := production.Generate(seed, 40*time.Minute)
-			return t, pods, err
-		}},
-	})
+}
+
+// steady generates the deployment's load for some time, in pods.
+func (d Deployment) steady(length time.Duration) generator {
+	return func(seed uint64) (*Traffic, ClusterConfig, error) {
+		t, _, err := d.Generate(seed, length)
+		return t, clusterPods(), err
+	}
 }
 
 // evenLoad generates the traffic of the one-server benchmark.
@@ -92,6 +119,13 @@ func teams() []Scenario {
 			[]Group{{1, "embed", "share", 0.1, 1}, {6, "8b", "conv", 0.01, 1}, {2, "14b", "conv", 0.01, 1}, {1, "moe", "conv", 0.01, 1}},
 		}),
 		team("team-production", 0.98, h100(16, 2000, production...)),
+		{"team-fine-tunes", 0, 16, TeamWarmUp, func(seed uint64) (*Traffic, ClusterConfig, error) {
+			t, c, err := h100(16, 2000, production...).Generate(seed, TeamLength)
+			if err != nil {
+				return nil, c, err
+			}
+			return t.FineTunes(seed, 0.9), c, nil
+		}},
 		team("team-production-12", 0, h100(12, 2000, production...)),
 		team("team-long-prompts", 0.94, h100(7, 1900,
 			Group{32, "8b", "moon", DefaultRatePerModel, 1},

@@ -1,84 +1,50 @@
 package serving
 
 import (
-	"cmp"
 	"flag"
 	"fmt"
 	"os"
-	"slices"
 	"strings"
 	"testing"
-	"time"
 
-	"github.com/gpupool/gpupool/internal/core/work"
-	"github.com/gpupool/gpupool/internal/models/phase"
-	"github.com/gpupool/gpupool/internal/models/schedule"
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 )
 
-var record = flag.Bool("record", false, "run all seeds of the selected rows of TestScoreboard, and write their results")
+var record = flag.Bool("record", false, "run all seeds of the selected rows of TestScoreboard or TestBaselines, and write their results")
 
+// The policies of a recording.
 const (
-	scoreboardFile = "testdata/scoreboard.txt"
-	scoreboardHead = "scenario                         seed  gpus   good  from0 failed   held  nodes needed  moves\n"
+	gpupool            = "gpupool"
+	dedicated          = "dedicated"
+	staticPacking      = "static_packing"
+	perModelAutoscaler = "per_model_autoscaler"
+	splitByHand        = "split_by_hand"
+	lruOnSameGPUs      = "lru_on_same_gpus"
 )
 
-// result is one line of the scoreboard. Shares are in percent, and moves count from the end of the first hour.
-type result struct {
-	name                                                      string
-	seed                                                      uint64
-	gpus, good, fromStart, failed, held, nodes, needed, moves float64
-}
-
-func (r result) String() string {
-	return fmt.Sprintf("%-32s %4d %5.0f %6.1f %6.1f %6.0f %6.1f %6.1f %6.0f %6.0f", r.name, r.seed, r.gpus, r.good, r.fromStart, r.failed, r.held, r.nodes, r.needed, r.moves)
-}
-
-func readScoreboard(t *testing.T) (all []result) {
+// eachSeed runs the first seed of each row that is quick enough. It runs all seeds of all rows for make check-scoreboard,
+// and for a new recording.
+func eachSeed(t *testing.T, isQuick func(row) bool, test func(t *testing.T, r row, seed uint64)) {
 	t.Helper()
-	text, err := os.ReadFile(scoreboardFile)
-	if err != nil {
-		t.Fatal(err)
-	}
-	for line := range strings.Lines(strings.TrimPrefix(string(text), scoreboardHead)) {
-		var r result
-		if _, err := fmt.Sscan(line, &r.name, &r.seed, &r.gpus, &r.good, &r.fromStart, &r.failed, &r.held, &r.nodes, &r.needed, &r.moves); err != nil {
-			t.Fatalf("%q: %v", line, err)
-		}
-		all = append(all, r)
-	}
-	return all
-}
-
-// extremes returns the best and the worst of each of a scenario's figures over its seeds.
-func extremes(all []result, name string) (best, worst result) {
-	for _, r := range all {
-		if r.name != name {
-			continue
-		}
-		best, worst = cmp.Or(best, r), cmp.Or(worst, r)
-		best.good, best.failed, best.held = max(best.good, r.good), min(best.failed, r.failed), min(best.held, r.held)
-		worst.good, worst.failed, worst.held = min(worst.good, r.good), max(worst.failed, r.failed), max(worst.held, r.held)
-		worst.fromStart, worst.needed, worst.nodes = min(worst.fromStart, r.fromStart), max(worst.needed, r.needed), max(worst.nodes, r.nodes)
-	}
-	return best, worst
-}
-
-// moveCounter counts the engines that end for a move or a resize after some time.
-type moveCounter struct {
-	scheduler
-	from  work.Time
-	moves float64
-}
-
-func (m *moveCounter) Step(now work.Time, ev schedule.Event) []schedule.Command {
-	out := m.scheduler.Step(now, ev)
-	for _, c := range out {
-		if x, ok := c.(schedule.Transition); ok && now > m.from && x.Phase == phase.Stopped && (x.Code == schedule.Moved || x.Code == schedule.Resized) {
-			m.moves++
+	inFull := *record || os.Getenv("GPUPOOL_TARGET") == "check-scoreboard"
+	for _, r := range allRows() {
+		for i, seed := range r.seeds {
+			if inFull || i == 0 && isQuick(r) {
+				t.Run(fmt.Sprint(r.Name, "/", seed), func(t *testing.T) {
+					t.Parallel()
+					test(t, r, seed)
+				})
+			}
 		}
 	}
-	return out
+}
+
+// TestScoreboard requires gpupool's figures, and the digest of its commands, to be those that are recorded.
+func TestScoreboard(t *testing.T) {
+	t.Parallel()
+	hosttest.Long(t)
+	referee := newReferee(t, scoreboardFile)
+	eachSeed(t, func(r row) bool { return !r.takesHours() }, func(t *testing.T, r row, seed uint64) { referee.check(t, r.measure(t, seed)) })
 }
 
 // measure runs one seed of the row, and checks its targets.
@@ -89,102 +55,51 @@ func (r row) measure(t *testing.T, seed uint64) result {
 		t.Fatal(err)
 	}
 	p := newPool(traffic, r.GPUs, c, r.objectives())
-	counter := &moveCounter{scheduler: p.sched, from: epoch.Add(traffic.From + time.Hour)}
-	p.sched = counter
+	commands := watchCommands(p)
 	s, needed := p.runWithNeed()
-	got := result{r.Name, seed, float64(r.GPUs), 100 * s.ClientSLO.Good, 100 * s.GoodFromStart, float64(s.Failed), s.MeanGPUs, s.MeanHosts, float64(needed), counter.moves}
-	t.Logf("%s; the median answer takes %.1f s", got, s.ClientSLO.Total.P50)
+	got := newResult(r.Name, seed, gpupool, r.GPUs, s)
+	got.needed, got.moves, got.digest = float64(needed), float64(commands.moves)/(traffic.Length()-r.WarmUp).Hours(), commands.String()
+	t.Logf("the worst kind is %s", s.WorstKind)
 	if s.EndedEarly || s.Overcommits > 0 || s.ClientSLO.Good < r.Target {
-		t.Errorf("seed %d: want %.0f %% good; stuck: %t; out of memory %d times", seed, 100*r.Target, s.EndedEarly, s.Overcommits)
+		t.Errorf("want %.0f %% good; stuck: %t; out of memory %d times", 100*r.Target, s.EndedEarly, s.Overcommits)
 	}
 	most, limited := map[string]float64{"autoscaled-even": 6.5, "autoscaled-team": 24, "autoscaled-cluster": 85, "autoscaled-peak": 5}[r.Name]
 	if limited && (s.MeanGPUs > most || s.Failed > 0) {
-		t.Errorf("seed %d: want at most %g GPUs, and no failure", seed, most)
+		t.Errorf("want at most %g GPUs, and no failure", most)
 	}
 	return got
 }
 
-// TestScoreboard fails if a scenario's first seed is worse than recorded, by more than the spread over its seeds.
-func TestScoreboard(t *testing.T) {
+// TestBaselines does the same for the alternatives. They change with the simulator, but not with the scheduler.
+func TestBaselines(t *testing.T) {
 	t.Parallel()
 	hosttest.Long(t)
-	for _, r := range allRows() {
-		t.Run(r.Name, func(t *testing.T) {
-			if *record {
-				r.record(t)
-				return
-			}
-			t.Parallel()
-			all := readScoreboard(t)
-			i := slices.IndexFunc(all, func(x result) bool { return x.name == r.Name })
-			if i < 0 {
-				t.Fatal("it is not on the scoreboard: run this test with -record")
-			}
-			const rounding = 0.1
-			best, worst := extremes(all, r.Name)
-			was, got := all[i], r.measure(t, all[i].seed)
-			if was.good-got.good > best.good-worst.good+rounding || got.failed-was.failed > worst.failed-best.failed ||
-				got.held-was.held > worst.held-best.held+rounding {
-				t.Errorf("it got worse; to accept that, run this test with -record\n%s%s\n%s", scoreboardHead, was, got)
-			}
-		})
-	}
+	referee := newReferee(t, baselinesFile)
+	isQuick := func(r row) bool { return !r.takesHours() && !strings.Contains(r.Name, "cluster") }
+	eachSeed(t, isQuick, func(t *testing.T, r row, seed uint64) {
+		for _, got := range r.measureBaselines(t, seed) {
+			referee.check(t, got)
+		}
+	})
 }
 
-func (r row) record(t *testing.T) {
+func (r row) measureBaselines(t *testing.T, seed uint64) (all []result) {
 	t.Helper()
-	var all []result
-	for _, seed := range r.seeds {
-		all = append(all, r.measure(t, seed))
-	}
-	all = append(all, slices.DeleteFunc(readScoreboard(t), func(x result) bool { return x.name == r.Name })...)
-	slices.SortStableFunc(all, func(a, b result) int { return cmp.Compare(a.name, b.name) })
-	text := []byte(scoreboardHead)
-	for _, x := range all {
-		text = fmt.Appendln(text, x)
-	}
-	if err := os.WriteFile(scoreboardFile, text, 0o600); err != nil {
+	traffic, c, err := r.Generate(seed)
+	if err != nil {
 		t.Fatal(err)
 	}
-}
-
-// TestDocsAgreeWithScoreboard checks each table row that names a scenario in backquotes, by the headings of its columns.
-func TestDocsAgreeWithScoreboard(t *testing.T) {
-	t.Parallel()
-	all, published := readScoreboard(t), map[string]bool{}
-	for _, file := range []string{"docs/numbers.md", "README.md"} {
-		text, err := os.ReadFile("../../../" + file)
-		if err != nil {
-			t.Fatal(err)
-		}
-		for table := range strings.SplitSeq(string(text), "\n\n") {
-			head, body, _ := strings.Cut(table, "\n")
-			for line := range strings.Lines(body) {
-				_, name, _ := strings.Cut(line, "| `")
-				name, _, _ = strings.Cut(name, "`")
-				if _, worst := extremes(all, name); worst.name != "" {
-					published[name] = true
-					checkCells(t, strings.Split(head, "|"), strings.Split(line, "|"), worst)
-				}
-			}
-		}
+	add := func(policy string, s Score) { all = append(all, newResult(r.Name, seed, policy, s.PeakGPUs, s)) }
+	o := r.objectives()
+	b := r.Baselines(traffic, c, o)
+	add(dedicated, b.Dedicated())
+	add(staticPacking, b.StaticPacking())
+	add(splitByHand, b.SplitByHand())
+	if r.HasAllBaselines() {
+		add(perModelAutoscaler, b.PerModelAutoscaler())
 	}
-	for _, r := range allRows() {
-		if !published[r.Name] {
-			t.Errorf("%s is not both on the scoreboard and in the docs", r.Name)
-		}
+	if strings.HasPrefix(r.Name, "team") || strings.HasPrefix(r.Name, "office") {
+		add(lruOnSameGPUs, LRU(WithAmpleReplicas(traffic, c, o), r.GPUs, c, o))
 	}
-}
-
-func checkCells(t *testing.T, headings, cells []string, r result) {
-	t.Helper()
-	figures := map[string]string{
-		"GPUs": fmt.Sprint(r.gpus), "good": fmt.Sprintf("%.1f %%", r.good), "from minute 0": fmt.Sprintf("%.1f %%", r.fromStart), "failed": fmt.Sprint(r.failed),
-		"held": fmt.Sprintf("%.1f", r.held), "nodes": fmt.Sprintf("%.1f", r.nodes), "needed": fmt.Sprint(r.needed),
-	}
-	for i, heading := range headings {
-		if want, ok := figures[strings.TrimSpace(heading)]; ok && strings.Trim(cells[i], " *") != want {
-			t.Errorf("%s:%sis%sin the docs, and %s on the scoreboard", r.name, heading, cells[i], want)
-		}
-	}
+	return all
 }

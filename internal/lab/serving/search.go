@@ -4,7 +4,7 @@ package serving
 type Policy func(*Traffic, int, ClusterConfig, Objectives) Score
 
 // Search finds the fewest GPUs, at least minGPUs, on which a run completes and satisfies meetsGoal. If no number does,
-// it returns Traffic.DedicatedGPUs and the score on that many.
+// it returns Traffic.ReplicaGPUs and the score on that many.
 type Search func(guess, minGPUs int, meetsGoal func(Score) bool) (int, Score)
 
 // NewSearch returns a Search for a policy, which caches its runs across calls.
@@ -17,14 +17,15 @@ func NewSearch(p Policy, t *Traffic, c ClusterConfig, objectives Objectives) Sea
 			}
 			return !cache[n].EndedEarly && meetsGoal(cache[n])
 		}
-		n := FewestGPUs(guess, minGPUs, t.DedicatedGPUs(), try)
+		n := FewestGPUs(guess, minGPUs, t.ReplicaGPUs(), try)
 		try(n) // FewestGPUs may return the maximum without running it.
 		return n, cache[n]
 	}
 }
 
-// DedicatedGPUs returns the GPUs needed without sharing. An adapter counts as a model.
-func (t *Traffic) DedicatedGPUs() (n int) {
+// ReplicaGPUs returns the GPUs of all replicas that the models may have, without sharing. An adapter counts as a model.
+// It is the count of dedicated GPUs only for Baselines.SizedTraffic, or if no model may have several replicas.
+func (t *Traffic) ReplicaGPUs() (n int) {
 	for _, m := range t.Models {
 		n += m.devices() * max(m.MaxReplicas, 1)
 	}
@@ -52,11 +53,4 @@ func FewestGPUs(guess, minGPUs, maxGPUs int, try func(int) bool) int {
 		}
 	}
 	return high
-}
-
-// StaticGPUs is the fewest GPUs on which static placement reaches GoodputGoal.
-func StaticGPUs(t *Traffic, guess int, c ClusterConfig, o Objectives) int {
-	o.GoodputGoal = GoodputGoal
-	n, _ := NewSearch(Static, t, c, o)(guess, 1, func(s Score) bool { return s.ClientSLO.Good >= GoodputGoal })
-	return n
 }

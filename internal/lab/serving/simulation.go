@@ -8,7 +8,6 @@ import (
 
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/lab/workload"
-	"github.com/gpupool/gpupool/internal/models/slo"
 )
 
 // epoch is the start of virtual time. It is not 0, which means "never" to the scheduler.
@@ -32,7 +31,7 @@ type request struct {
 
 // simulation is the policy-independent state of a run: clock, arrivals and results.
 type simulation struct {
-	scoreboard
+	*scoreboard
 	costs          ClusterConfig
 	events         eventQueue
 	now            work.Time
@@ -43,21 +42,25 @@ type simulation struct {
 	followUps      []*workload.LLMRequest // closed-loop clients' next requests, in time order
 	ended          []*request             // finished, but not yet reported to the scheduler
 	unfinished     int
-	scoredRequests int  // requests after the warm-up
-	aborted        bool // the run ended early
+	scoredRequests int // requests after the warm-up, at most
+	scoredOfKind   map[modelKind]int
+	missedKindGoal bool
+	kinds          []modelKind // by model
+	aborted        bool        // the run ended early
 }
 
 func newSimulation(t *Traffic, c ClusterConfig, o Objectives) simulation {
-	warmUpRequests := sort.Search(len(t.Requests), func(i int) bool { return t.Requests[i].At >= t.From+o.WarmUp })
-	return simulation{
-		scoreboard:     scoreboard{byModel: map[string]*slo.Tally{}},
-		now:            epoch,
-		traffic:        t,
-		costs:          c,
-		objectives:     o,
-		unfinished:     len(t.Requests),
-		scoredRequests: len(t.Requests) - warmUpRequests,
+	sim := simulation{scoreboard: newScoreboard(), now: epoch, traffic: t, costs: c, objectives: o, unfinished: len(t.Requests)}
+	if len(t.Requests) == 0 {
+		return sim
 	}
+	sim.scoredOfKind = map[modelKind]int{}
+	for i, n := range t.requestsAfter(o.WarmUp) {
+		sim.kinds = append(sim.kinds, kindOf(&t.Models[i], n, t.Length()-o.WarmUp))
+		sim.scoredRequests += n
+		sim.scoredOfKind[sim.kinds[i]] += n
+	}
+	return sim
 }
 
 // runPolicy is the event loop of a policy that reacts only to arrivals and to its own events.
@@ -129,7 +132,7 @@ func (sim *simulation) takeArrival(now work.Time) *request {
 // cancelled, can reach none of its goals, or is still busy an hour after the last arrival.
 func (sim *simulation) shouldContinue(at work.Time) bool {
 	n := len(sim.traffic.Requests)
-	o := sim.objectives
+	o := &sim.objectives
 
 	// A goal is within reach while the shortfall so far is no more than the whole run may have. For example, a
 	// GoodputGoal of 0.95 allows 50 of 1,000 requests to fail or miss an SLO. A goal of 0 is disabled.
@@ -138,7 +141,7 @@ func (sim *simulation) shouldContinue(at work.Time) bool {
 	canMeetGoodput := o.GoodputGoal > 0 && float64(sim.failedOrMissedSLO) <= (1-o.GoodputGoal)*float64(sim.scoredRequests)
 	missedAllGoals := o.AttainmentGoal+o.GoodputGoal > 0 && !canMeetAttainment && !canMeetGoodput
 
-	sim.aborted = missedAllGoals ||
+	sim.aborted = missedAllGoals || sim.missedKindGoal ||
 		// A run without a fixed end gets an hour to finish its last requests.
 		(sim.traffic.Until == 0 &&
 			at > epoch.Add(sim.traffic.From+sim.traffic.Length()+time.Hour)) ||

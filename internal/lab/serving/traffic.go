@@ -30,6 +30,7 @@ type Model struct {
 
 	ContextTokens int // of a configured model; 0 means unknown
 
+	family    string  // see schedule.Model.Family
 	attention float64 // seconds of prefill for each token squared
 	chunk     int     // tokens of prefill in one step; 0 means vLLM's default on an H100
 
@@ -191,6 +192,17 @@ func (t *Traffic) Conversations() *Traffic {
 		}
 		last[r.Model] = i
 		turns[r.Model]++
+	}
+	return t
+}
+
+// FineTunes makes a share of the models fine-tunes of one base for each name. They share engines, as on a server whose
+// files allow it.
+func (t *Traffic) FineTunes(seed uint64, share float64) *Traffic {
+	for i, rank := range stats.NewRand(seed, 99).Perm(len(t.Models)) {
+		if float64(rank) < share*float64(len(t.Models)) {
+			t.Models[i].family = t.Models[i].Name
+		}
 	}
 	return t
 }

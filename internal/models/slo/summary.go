@@ -58,6 +58,12 @@ func (t *Tally) Add(s *Stream, complete bool) {
 	t.total = append(t.total, s.Last)
 }
 
+// Merge counts the requests of another tally too.
+func (t *Tally) Merge(x *Tally) {
+	t.good, t.failed = t.good+x.good, t.failed+x.failed
+	t.ttft, t.gaps, t.total = append(t.ttft, x.ttft...), append(t.gaps, x.gaps...), append(t.total, x.total...)
+}
+
 // Summary summarises the requests so far.
 func (t *Tally) Summary() Summary {
 	n := len(t.ttft) + t.failed

@@ -229,6 +229,8 @@ func (w workstation) compare(t *testing.T, install string) []string {
 	}
 	switch {
 	case !fitTogether:
+	case starts == 2 && knownRestarts[w.seed] != "":
+		t.Errorf("seed %d passes now: delete it from knownRestarts", w.seed)
 	case starts == 2:
 		outcomes = append(outcomes, "fit together, and started once each")
 	case starts == 3 && knownRestarts[w.seed] != "":
@@ -253,8 +255,14 @@ func TestCUDASameAsByHand(t *testing.T) {
 	}
 	var mu sync.Mutex
 	counts := map[string]int{}
-	t.Cleanup(func() { t.Log(counts) })
-	for seed := range uint64(100) {
+	const draws, leastCompared = 100, 80
+	t.Cleanup(func() {
+		t.Log(counts)
+		if counts["drawn"] == draws && counts["compared"] < leastCompared { // -run may select only some.
+			t.Errorf("only %d draws were compared, want %d", counts["compared"], leastCompared)
+		}
+	})
+	for seed := range uint64(draws) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			t.Parallel()
 			w := drawWorkstation(seed)
@@ -262,7 +270,7 @@ func TestCUDASameAsByHand(t *testing.T) {
 			outcomes := w.compare(t, filepath.Dir(venv))
 			mu.Lock()
 			defer mu.Unlock()
-			for _, outcome := range outcomes {
+			for _, outcome := range append(outcomes, "drawn") {
 				counts[outcome]++
 			}
 		})
