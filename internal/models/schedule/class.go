@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/work"
-	"github.com/gpupool/gpupool/internal/models/schedule/load"
+	"github.com/gpupool/gpupool/internal/models/schedule/capacity"
 )
 
 // class is a set of interchangeable workers. A worker is a task that holds GPUs and
@@ -26,21 +26,16 @@ type class struct {
 	pool   *pool
 	sample *worker // the last that could run its models, which tells their sizes even after it has left
 
-	// From the plan, in workers; see layout.Target.
-	hold, spare int
-	peak        load.Peak // of hold, which delays scale-down
-	widens      bool      // it should get the GPUs of narrower workers
-	maxReplicas int       // of its models in use
+	account     capacity.Account // decides how many workers it asks for
+	widens      bool             // the plan wants it to get the GPUs of narrower workers
+	maxReplicas int              // of its models in use
 
 	desired           SetDesiredWorkers // as last sent
+	cause             capacity.Cause    // of desired
 	awaitingGPUsSince work.Time         // since when the pool has had no GPU for another worker; 0 if not waiting
 
 	evictedAt       work.Time // when one of its engines was last stopped for GPU memory
 	evictedSleepers int       // stopped for their GPU memory since its last worker joined; see assignHomes
-
-	spareSlots int // a minimum of slots until spareUntil; see askForSpareSlot
-	spareUntil work.Time
-	lostWorker bool // and has had no request since
 
 	// Set by each cycle.
 	slots               int     // that it has
@@ -90,8 +85,7 @@ func (c *class) size() int { return count(c.workers, (*worker).schedulable) }
 
 // forgoReplacement keeps a lost worker from being replaced until a request comes.
 func (c *class) forgoReplacement() {
-	c.peak, c.spareSlots, c.lostWorker = load.Peak{}, 0, true
-	c.hold, c.spare = min(c.hold, c.size()), min(c.spare, c.size())
+	c.account.Forgo(c.size())
 	c.pool.stale = true
 }
 
@@ -100,10 +94,8 @@ func (s *planner) isActive(c *class) bool {
 	return slices.ContainsFunc(s.active, func(m *model) bool { return m.class == c })
 }
 
-// askForSpareSlot requests one more slot than the class has, whatever its load.
-func (c *class) askForSpareSlot(now work.Time) {
-	c.spareSlots, c.spareUntil = c.slots+1, now.Add(spareSlotTime)
-}
+// claimSlot asks for one more slot than the class has, whatever its load.
+func (c *class) claimSlot(now work.Time, cause capacity.Cause) { c.account.Claim(now, cause, c.slots) }
 
 // gpuShare is the part of a slot that the model takes while it is awake.
 func (s *workerSet) gpuShare(m *model) float64 {

@@ -1,6 +1,10 @@
 package schedule
 
-import "slices"
+import (
+	"slices"
+
+	"github.com/gpupool/gpupool/internal/models/schedule/capacity"
+)
 
 // evacuate empties a cordoned worker by a rollout, for which its engines count as outdated. That begins only once they have
 // another worker to go to. Until then the worker serves as before, because a cordon alone must stop no model.
@@ -16,7 +20,7 @@ func (s *Scheduler) evacuate(w *worker) {
 		if m := e.model.current; !hasOther(m.class) {
 			w.evacuating = false
 			if s.cfg.KeepWarm || m.inUse(s.now) { // An idle model is not worth a new node.
-				m.class.askForSpareSlot(s.now)
+				m.class.claimSlot(s.now, capacity.Cordon)
 			}
 		}
 	}

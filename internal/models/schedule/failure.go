@@ -7,6 +7,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/phase"
+	"github.com/gpupool/gpupool/internal/models/schedule/capacity"
 )
 
 // backoff is a delay that doubles each time.
@@ -32,7 +33,7 @@ func (s *Scheduler) fail(e *engine, ev EngineObserved) {
 			m.brokenUntil = b.until
 		}
 		if m.times.Start > 0 && m.failures == maxFailures-1 { // It has worked before, so this worker may be at fault.
-			m.class.askForSpareSlot(s.now)
+			m.class.claimSlot(s.now, capacity.FailedStarts)
 		}
 		if m == m.current {
 			s.failRevision(m, ev.Failure)

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/models/cost"
+	"github.com/gpupool/gpupool/internal/models/schedule/capacity"
 )
 
 // An engine that splits layers (llama.cpp) fills unlike GPUs in proportion to their free memory. All ledgers of a worker
@@ -76,6 +77,6 @@ func (s *Scheduler) awaitsFreeGPU(d waitingModel, p *plan) bool {
 		len(m.queue) == 0 || m.reservedSlot.worker != nil || s.dueOrSetTimer(m.queue[0].arrived.Add(freeGPUWait)) {
 		return false
 	}
-	c.askForSpareSlot(s.now)
+	c.claimSlot(s.now, capacity.WouldStop)
 	return true
 }

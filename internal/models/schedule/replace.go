@@ -6,6 +6,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/layout"
+	"github.com/gpupool/gpupool/internal/models/schedule/capacity"
 )
 
 // An inference engine is moved, or its KV cache resized, by starting a replacement. If there is memory for both, the old
@@ -147,7 +148,7 @@ func (s *Scheduler) restartInPlace() {
 
 			e.missizedRounds++
 			if e.missizedRounds == 1 && e.kvStarved(s.now, maxMissRate) {
-				m.class.askForSpareSlot(s.now)
+				m.class.claimSlot(s.now, capacity.SmallCache)
 			}
 			excess := s.excessMiB(e)
 			wakeWouldStopNeighbours := e.State() == Asleep &&

@@ -3,6 +3,8 @@ package schedule
 import (
 	"cmp"
 	"slices"
+
+	"github.com/gpupool/gpupool/internal/models/schedule/capacity"
 )
 
 // A rollout replaces outdated engines in the way that moves and resizes do. The successor starts in the background, and
@@ -141,18 +143,18 @@ func (s *Scheduler) replaceOutdated(old *engine) bool {
 		s.plannedStarts = append(s.plannedStarts, best)
 	case mayGetRoom || m.lastFailure != "":
 	case poolIsFull && (s.awaitsNode(old) || s.lacksLayout(old)):
-		c.askForSpareSlot(s.now)
+		c.claimSlot(s.now, capacity.Rollout)
 	case poolIsFull || hasEmptySlot || m.OnePerHost || old.model.OnePerHost:
 		if !old.mayGiveWay(s.now) {
 			if poolIsFull { // A GPU may still come free.
-				c.askForSpareSlot(s.now)
+				c.claimSlot(s.now, capacity.Rollout)
 			}
 			return true
 		}
 		s.giveWay(old, because(Changed, "there is no room for its successor beside it"))
 		return false
 	default:
-		c.askForSpareSlot(s.now)
+		c.claimSlot(s.now, capacity.Rollout)
 	}
 	return true
 }

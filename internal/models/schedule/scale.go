@@ -2,61 +2,85 @@ package schedule
 
 import (
 	"cmp"
+	"math"
 	"slices"
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/models/schedule/capacity"
 )
 
 // This file takes a class's workers and a model's replicas to the numbers in the plan (target.go).
 
-// scale requests the workers that the plan wants, and empties the others.
+// scale requests the workers that package capacity decides on, and empties the others.
 func (s *Scheduler) scale(c *class) {
-	own, borrowed, busy := 0, 0, 0 // slots
-	for _, w := range s.workers {
-		// Release a draining or preempted worker once it has no requests, or just before its preemption deadline.
-		if w.class == c && !w.schedulable() &&
-			(w.inFlight == 0 || w.exitDeadline != 0 && s.dueOrSetTimer(w.exitDeadline.Add(-releaseLeadTime))) {
-			s.release(w)
-		}
-		if !w.schedulable() || !c.ownsOrBorrows(w) {
-			continue
-		}
-		if w.class == c {
-			own++
-		} else if w.surplusSince == 0 {
-			borrowed += len(w.slots(c))
-		}
-		if c.slotShortfall > 0 {
-			busy += count(w.slots(c), func(gpus slot) bool { return gpus.contended() || slices.ContainsFunc(gpus.occupants(), (*engine).busy) })
-		}
-	}
+	s.releaseDrained(c)
+	own, borrowed := s.countSlots(c)
 	c.slots = own + borrowed
+	if own < c.maxReplicas && s.lacksSlotForRequests(c) {
+		c.claimSlot(s.now, capacity.NoPlace)
+	}
 
-	// A request never waits for the planner, whose estimates lag and which knows no cold starts.
-	if c.slotShortfall > 0 && own < c.maxReplicas && c.slots > 0 && (c.hasUnplaceableModel || busy >= c.slots && s.isSwamped(c)) {
-		c.askForSpareSlot(s.now)
-	}
-	desired := c.hold
-	if borrowed == 0 && s.isActive(c) {
-		desired = max(desired, 1)
-	}
-	if len(c.models) > 0 && !s.dueOrSetTimer(c.spareUntil) {
-		desired = max(desired, c.spareSlots-borrowed)
-	}
-	spare := max(c.spare, desired)
+	situation := capacity.Situation{HasModels: len(c.models) > 0, Active: s.isActive(c), BorrowedSlots: borrowed, Limit: math.MaxInt}
 	if d := s.displacement; d != nil && d.caps(c) { // Workers are being drained for another class.
-		desired, spare = min(desired, d.maxWorkers[c]), min(spare, d.maxWorkers[c])
+		situation.Limit = d.maxWorkers[c]
 	}
-	if next := (SetDesiredWorkers{c.Name, desired, spare - desired}); next != c.desired {
+	d := capacity.Decide(s.now, c.account, situation)
+	c.cause = d.Cause
+	if next := (SetDesiredWorkers{c.Name, d.Workers, d.Spare}); next != c.desired {
 		c.desired = next
 		s.emit(next)
 	}
-	if desired > 0 { // Make sure that the scheduler runs again even if no event arrives.
+	if situation.HasModels {
+		s.dueOrSetTimer(c.account.ClaimEnd())
+	}
+	if d.Workers > 0 { // Make sure that the scheduler runs again even if no event arrives.
 		s.dueOrSetTimer(s.lastBackgroundRound.Add(backgroundInterval))
 	}
-	s.markSurplus(c, own-spare)
+	s.markSurplus(c, own-d.Workers-d.Spare)
 	s.releaseSurplus(c)
+}
+
+// releaseDrained releases a draining or preempted worker once it has no requests, or just before its deadline.
+func (s *Scheduler) releaseDrained(c *class) {
+	for _, w := range s.workers {
+		if w.class != c || w.schedulable() {
+			continue
+		}
+		if w.inFlight == 0 || w.exitDeadline != 0 && s.dueOrSetTimer(w.exitDeadline.Add(-releaseLeadTime)) {
+			s.release(w)
+		}
+	}
+}
+
+// countSlots returns the class's own workers, and its slots on the wider workers that will stay.
+func (s *workerSet) countSlots(c *class) (own, borrowed int) {
+	for _, w := range s.workers {
+		switch {
+		case !w.schedulable() || !c.ownsOrBorrows(w):
+		case w.class == c:
+			own++
+		case w.surplusSince == 0:
+			borrowed += len(w.slots(c))
+		}
+	}
+	return own, borrowed
+}
+
+// lacksSlotForRequests reports whether the models that wait need another slot now. They cannot wait for the plan, whose
+// estimates lag and which knows no cold starts.
+func (s *planner) lacksSlotForRequests(c *class) bool {
+	if c.slotShortfall <= 0 || c.slots == 0 {
+		return false
+	}
+	isBusy := func(gpus slot) bool { return gpus.contended() || slices.ContainsFunc(gpus.occupants(), (*engine).busy) }
+	busy := 0
+	for _, w := range s.workers {
+		if w.schedulable() && c.ownsOrBorrows(w) {
+			busy += count(w.slots(c), isBusy)
+		}
+	}
+	return c.hasUnplaceableModel || busy >= c.slots && s.isSwamped(c)
 }
 
 // isSwamped reports whether the models that wait need another slot at once. Among several rented workers, late requests to
@@ -99,7 +123,7 @@ func (s *planner) markSurplus(c *class, excess int) {
 	for len(marked) < excess && len(others) > 0 && s.startBacklog(c) == 0 {
 		w := slices.MinFunc(others, leavesFirst)
 		grace := s.cfg.WorkerIdleTimeout // A new worker may be there to prewarm models.
-		if c.hold > 0 && !s.cfg.KeepWarm {
+		if c.account.Hold() > 0 && !s.cfg.KeepWarm {
 			grace /= 5
 		}
 		if !s.dueOrSetTimer(w.joinedAt.Add(grace)) {

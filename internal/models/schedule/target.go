@@ -6,6 +6,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/layout"
+	"github.com/gpupool/gpupool/internal/models/schedule/capacity"
 	"github.com/gpupool/gpupool/internal/models/schedule/load"
 )
 
@@ -119,20 +120,17 @@ func (s *planner) updateTarget(p *pool) {
 
 // setTarget gives a class its part of the plan.
 func (s *planner) setTarget(c *class, hold, spare int) {
+	c.account.Replan(s.now, s.cfg.WorkerIdleTimeout/2, capacity.Plan{
+		Hold: hold, Spare: spare, Present: c.size(), InUse: c.maxReplicas > 0, Active: s.isActive(c), Evicts: s.evictsBesideFreeGPUs(c),
+	})
+}
+
+// evictsBesideFreeGPUs reports whether an engine of the class was just stopped for memory that an owned GPU could give.
+func (s *planner) evictsBesideFreeGPUs(c *class) bool {
+	justEvicted := c.evictedAt != 0 && s.now < c.evictedAt.Add(capacity.ClaimTime)
 	hasNewWorker := slices.ContainsFunc(c.workers, func(w *worker) bool { return w.joinedAt >= c.evictedAt })
-	if s.cfg.KeepWarm && c.evictedAt != 0 && s.now < c.evictedAt.Add(spareSlotTime) && !hasNewWorker && c.size() < len(c.models) {
-		spare = max(spare, c.size()+1) // What happened counts for more than the prediction.
-	}
-	if c.lostWorker && !s.isActive(c) {
-		hold, spare = min(hold, c.size()), min(spare, c.size())
-	}
-	c.hold, c.spare = c.peak.Add(s.now, s.cfg.WorkerIdleTimeout/2, max(hold, 0)), 0
-	switch {
-	case c.maxReplicas == 0:
-		c.hold = 0
-	case spare > c.size():
-		c.spare = spare
-	}
+	workerWouldHelp := !hasNewWorker && c.size() < len(c.models)
+	return s.cfg.KeepWarm && justEvicted && workerWouldHelp
 }
 
 func (s *planner) isPlanned(m *model) bool { return m.inUse(s.now) && !m.broken(s.now) }

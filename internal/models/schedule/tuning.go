@@ -114,7 +114,6 @@ const (
 	maxSuccessors   = 3                // More starts at once would compete for the disk, and a bad change would hold more memory.
 	rolloutInterval = time.Second      // An operator waits, and llama.cpp starts in about this time.
 	maxStandby      = 90 * time.Second // It leaves time to start the old revision again before its requests time out.
-	spareSlotTime   = time.Minute      // An extra worker is asked for this long; its engines then justify it.
 )
 
 // The plan. Package layout has its goals.

@@ -1,0 +1,140 @@
+// Package capacity decides how many workers a class asks the pool for. The plan (package layout) gives the workers that
+// the measured load needs. A claim asks for one more, for a cause that the plan cannot see, and only for a while.
+//
+// Nothing else in the scheduler sets that number. To add a reason to rent a GPU, add a Cause, and call Account.Claim
+// where the scheduler notices it. All functions are pure, and take constant time.
+package capacity
+
+import (
+	"time"
+
+	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/models/schedule/load"
+)
+
+// Cause is why a class wants its workers. It completes the sentence "More GPUs are held than needed because".
+type Cause string
+
+// The causes that follow from the plan.
+const (
+	Margin     Cause = "the plan keeps a margin for bursts"
+	RecentPeak Cause = "the load was higher in the last minutes"
+	FreeGPUs   Cause = "they were free, and make answers faster"
+	Evictions  Cause = "engines were stopped for lack of GPU memory"
+)
+
+// The causes of claims.
+const (
+	NoPlace      Cause = "requests were waiting for a place"
+	WouldStop    Cause = "a start would have stopped another model's engine"
+	SmallCache   Cause = "an engine needs room for a larger KV cache"
+	Rollout      Cause = "a rollout needs room for a new engine"
+	Cordon       Cause = "the models of a cordoned worker need another"
+	FailedStarts Cause = "a model that has worked before fails on its worker"
+)
+
+// ClaimTime is how long a claim lasts. By then the new worker has engines, which justify it to the plan.
+const ClaimTime = time.Minute
+
+// Claim is a minimum of slots until some time. A slot is the GPUs of one engine: a worker of the class, or a part of a
+// wider one that it borrows.
+type Claim struct {
+	Cause Cause
+	Slots int
+	Until work.Time
+}
+
+// Plan is a class's part of its pool's plan, in workers, with the facts that limit it.
+type Plan struct {
+	Hold, Spare int // see layout.Target
+	Present     int
+
+	InUse  bool // a model of the class has had requests lately
+	Active bool // one has requests now, or must run
+	Evicts bool // its engines are being stopped for GPU memory, and another worker would prevent that
+}
+
+// Account is what a class has been promised. The zero value wants no worker.
+type Account struct {
+	hold, spare           int
+	holdCause, spareCause Cause
+	peak                  load.Peak // of the plans' Hold, which delays a scale-down
+	claim                 Claim
+	forgone               bool // see Forgo
+}
+
+// Replan takes a new plan. A lower Hold applies after one or two windows.
+func (a *Account) Replan(now work.Time, window time.Duration, p Plan) {
+	a.holdCause, a.spareCause = Margin, FreeGPUs
+	if p.Evicts && p.Spare <= p.Present { // What happened counts for more than the prediction.
+		p.Spare, a.spareCause = p.Present+1, Evictions
+	}
+	if a.forgone && !p.Active {
+		p.Hold, p.Spare = min(p.Hold, p.Present), min(p.Spare, p.Present)
+	}
+	a.hold, a.spare = a.peak.Add(now, window, max(p.Hold, 0)), 0
+	if a.hold > p.Hold {
+		a.holdCause = RecentPeak
+	}
+	switch {
+	case !p.InUse:
+		a.hold = 0
+	case p.Spare > p.Present:
+		a.spare = p.Spare
+	}
+}
+
+// Claim asks for one slot more than the class has now. It replaces any earlier claim, so claims never add up.
+func (a *Account) Claim(now work.Time, cause Cause, slots int) {
+	a.claim = Claim{cause, slots + 1, now.Add(ClaimTime)}
+}
+
+// ClaimEnd is when the decision may change without a call.
+func (a *Account) ClaimEnd() work.Time { return a.claim.Until }
+
+// Forgo keeps a worker that the class has lost from being replaced, until Resume. present is the workers that are left.
+func (a *Account) Forgo(present int) {
+	a.peak, a.claim.Slots, a.forgone = load.Peak{}, 0, true
+	a.hold, a.spare = min(a.hold, present), min(a.spare, present)
+}
+
+// Resume notes that a request has come. It reports whether the plan was being held back.
+func (a *Account) Resume() (wasForgone bool) {
+	wasForgone, a.forgone = a.forgone, false
+	return wasForgone
+}
+
+// Hold is the workers that the plan gives the class, without any claim.
+func (a *Account) Hold() int { return a.hold }
+
+// Situation is the state of a class in one cycle.
+type Situation struct {
+	HasModels     bool
+	Active        bool // see Plan
+	BorrowedSlots int
+	Limit         int // on its workers, while another class takes their GPUs; math.MaxInt if there is none
+}
+
+// Decision is the workers that a class asks for.
+type Decision struct {
+	Workers int // for which it queues
+	Spare   int // further ones, which it takes only from GPUs that no task wants
+	Cause   Cause
+}
+
+// Decide returns the workers that a class asks for now.
+func Decide(now work.Time, a Account, s Situation) Decision {
+	workers, cause := a.hold, a.holdCause
+	if s.Active && s.BorrowedSlots == 0 && workers == 0 { // A request never waits for the plan.
+		workers, cause = 1, NoPlace
+	}
+	if claimed := a.claim.Slots - s.BorrowedSlots; s.HasModels && now < a.claim.Until && claimed > workers {
+		workers, cause = claimed, a.claim.Cause
+	}
+	if a.spare > workers {
+		cause = a.spareCause
+	}
+	all := min(max(a.spare, workers), s.Limit)
+	workers = min(workers, s.Limit)
+	return Decision{workers, all - workers, cause}
+}
