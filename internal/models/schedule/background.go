@@ -22,7 +22,7 @@ import (
 func (s *Scheduler) startInBackground() {
 	if s.now >= s.lastBackgroundRound.Add(backgroundInterval) {
 		s.lastBackgroundRound, s.resizesDue = s.now, true
-		s.plannedStarts = nil
+		s.pendingStarts = nil
 		s.estimateLoads()
 		s.allotCopies(s.now, s.sortedModels)
 		s.planBackground()
@@ -33,15 +33,15 @@ func (s *Scheduler) startInBackground() {
 	}
 	for _, w := range s.workers {
 		s.dueOrSetTimer(s.lastBackgroundRound.Add(backgroundInterval)) // Schedule the next round if any worker exists.
-		if len(s.plannedStarts) == 0 && s.prewarmsEarly(w) {
+		if len(s.pendingStarts) == 0 && s.prewarmsEarly(w) {
 			s.planBackground()
-			if len(s.plannedStarts) == 0 {
+			if len(s.pendingStarts) == 0 {
 				w.prewarmDoneAt = w.mayPrewarmAt() // Nothing is left to prewarm, so prewarmsEarly is false until w is used again.
 			}
 		}
 	}
 	s.rollOut()
-	s.plannedStarts = slices.DeleteFunc(s.plannedStarts, func(e *engine) bool { return !s.advanceBackground(e) })
+	s.pendingStarts = slices.DeleteFunc(s.pendingStarts, func(e *engine) bool { return !s.advanceBackground(e) })
 }
 
 // mayPrewarmAt is when an idle worker may begin to prewarm models that nobody has requested. It first waits
@@ -81,17 +81,8 @@ func (s *Scheduler) planBackground() {
 		// The model has an engine whose start is incomplete. Such an engine is in its desired state only if it was told
 		// to sleep, so Settled below means that the start is suspended.
 		e := m.engines[i]
-		if e.replaces != nil && !e.replaces.usable() {
-			e.replaces = nil
-		}
-		overdue := e.replaces != nil && s.now > e.backgroundStartedAt.Add(maxSuspendedStarts*m.timesOn(e.worker).Start)
-		if overdue && e.Settled() { // Give up a replacement whose start keeps being suspended.
-			e.retire(because(GPUMemory, "its start was suspended for too long"))
-		} else if e.Settled() &&
-			(e.worker.mayPrewarm(s.now) || e.replaces != nil || e.awakeFootprint()-e.gpu.MiB() <= e.freeMiB()) {
-			// Resume the start: the worker has been idle for long enough, the engine is a replacement, or the rest of
-			// it fits in free memory.
-			s.plannedStarts = append(s.plannedStarts, e)
+		if !s.reviewStart(e) && e.Settled() && e.mayResume(s.now) {
+			s.pendingStarts = append(s.pendingStarts, e)
 		}
 	}
 
@@ -100,25 +91,38 @@ func (s *Scheduler) planBackground() {
 	// memory is retired first, so that its model restarts elsewhere.
 	var toColdMove *engine
 	for _, c := range all {
-		// Skip a candidate that shares its model, its GPUs or the GPUs that it vacates with a planned start.
-		if slices.ContainsFunc(s.plannedStarts, func(x *engine) bool {
-			return x.model == c.model || x.overlaps(c.slot) ||
-				x.replaces != nil && c.replaces != nil && x.replaces.overlaps(c.replaces.slot)
-		}) {
+		if slices.ContainsFunc(s.pendingStarts, c.conflictsWith) {
 			continue
 		}
-		if e := s.newEngine(c.slot, c.model, c.replaces); s.fitsInSpareMemory(e) {
-			s.plannedStarts = append(s.plannedStarts, e)
-		} else if old := c.replaces; toColdMove == nil && old != nil &&
-			old.slot != c.slot && old.worthRestartingElsewhere(s.now, e) {
+		old := c.replaces()
+		e := s.newEngine(c.slot, c.model, old)
+		switch fits := s.fitsInSpareMemory(e); {
+		case fits && old == nil:
+			s.pendingStarts = append(s.pendingStarts, e)
+		case fits:
+			s.beginMove(e.arrival, awaitingRoom)
+		case toColdMove != nil || old == nil:
+		case old.slot != c.slot && old.worthRestartingElsewhere(s.now, e):
 			toColdMove = e
 		}
 	}
-	if toColdMove != nil && len(s.plannedStarts) == 0 {
-		old := toColdMove.replaces
-		s.giveWay(old, old.replacementReason(toColdMove))
+	if toColdMove != nil && len(s.pendingStarts) == 0 {
+		old := toColdMove.replaces()
+		s.beginMove(&move{from: old, why: old.replacementReason(toColdMove)}, givingWay)
 		old.noteReplacement(s.now)
 	}
+}
+
+// mayResume reports whether a suspended start may go on: its worker has been idle for long enough, it is a successor, or
+// the rest of it fits in free memory.
+func (e *engine) mayResume(now work.Time) bool {
+	return e.worker.mayPrewarm(now) || e.replaces() != nil || e.awakeFootprint()-e.gpu.MiB() <= e.freeMiB()
+}
+
+// conflictsWith reports whether two background starts share their model, their GPUs or the GPUs that they vacate.
+func (e *engine) conflictsWith(x *engine) bool {
+	vacatesSame := e.replaces() != nil && x.replaces() != nil && x.replaces().overlaps(e.replaces().slot)
+	return x.model == e.model || x.overlaps(e.slot) || vacatesSame
 }
 
 // candidates lists the useful background starts of a model.
@@ -167,7 +171,7 @@ func (s *Scheduler) candidates(m *model) (all []candidate) {
 		}
 		for _, old := range existing {
 			if gain := s.replacementGain(old.engine, e, old.gain, interference); gain > 0 {
-				all = append(all, candidate{&engine{model: m, slot: gpus, replaces: old.engine}, gain})
+				all = append(all, candidate{(&engine{model: m, slot: gpus}).propose(old.engine), gain})
 			}
 		}
 	}
@@ -213,7 +217,7 @@ func (s *Scheduler) fitsInSpareMemory(e *engine) bool {
 			largestWakeMiB = max(largestWakeMiB, wakeMiB)
 			if other.model.DutyCycle() > mostlyAwake || other.pinned() || other.Started() && !other.CanSleep {
 				busyMiB += wakeMiB
-			} else if e.replaces != nil && e.replaces.worker.surplusSince == 0 && other.model.Rate()*m.timesOn(w).Start.Seconds() > likelyRequests {
+			} else if e.replaces() != nil && e.replaces().worker.surplusSince == 0 && other.model.Rate()*m.timesOn(w).Start.Seconds() > likelyRequests {
 				// The other engine is likely to get a request during the start. Giving a worker back is worth that.
 				interruptingMiB = max(interruptingMiB, wakeMiB)
 			}
@@ -232,7 +236,7 @@ func (s *Scheduler) fitsInSpareMemory(e *engine) bool {
 
 	// It needs host memory for sleeping too, unless it can stay awake, rests on disk, or replaces an engine on the same host.
 	free, _ := w.hostMemory.freeMiB()
-	if e.awakeFootprint() <= e.freeMiB() || e.mayRestOnDisk() || e.replaces != nil && e.replaces.worker.hostMemory == w.hostMemory {
+	if e.awakeFootprint() <= e.freeMiB() || e.mayRestOnDisk() || e.replaces() != nil && e.replaces().worker.hostMemory == w.hostMemory {
 		return e.startHostMiB() <= free
 	}
 	return e.sleepHostMiB() <= w.hostMemory.freeMiBIfAllAsleep()
@@ -242,7 +246,7 @@ func (s *Scheduler) fitsInSpareMemory(e *engine) bool {
 // reports whether the start is still pending.
 func (s *Scheduler) advanceBackground(e *engine) bool {
 	m := e.model
-	old := e.replaces
+	old := e.replaces()
 	isNew := e.Phase() == phase.Planned // Otherwise its start was suspended.
 	if e.contended() || m.unloaded || !e.worker.schedulable() || !isNew && e.Desired() != Asleep {
 		return false
@@ -267,11 +271,7 @@ func (s *Scheduler) advanceBackground(e *engine) bool {
 	started := s.execute(d, p)
 	m.reservedSlot = slot{} // execute may have reserved the GPUs, but a background start gets no priority.
 	if started && isNew && old != nil {
-		old.successor = e
-		e.backgroundStartedAt = s.now
-		if !old.outdated() {
-			old.noteReplacement(s.now)
-		}
+		s.successorStarted(e.arrival)
 	}
 	return !started
 }

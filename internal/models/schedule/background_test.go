@@ -23,7 +23,7 @@ func TestMoveIsRecordedWhenItStarts(t *testing.T) {
 	old := w.s.engine(1, "a")
 	e := w.s.newEngine(w.s.worker(2).allGPUs(), old.model, old)
 	w.s.advanceBackground(e)
-	unittest.Equal(t, "successor", old.successor == e, true)
+	unittest.Equal(t, "successor", old.departure.to == e, true)
 	unittest.Equal(t, "the next move must wait", old.model.replaceBackoff.until > w.now, true)
 }
 

@@ -22,8 +22,7 @@ func defaultEngine(gpus slot, m *model) *engine {
 
 // newEngine is defaultEngine with caches that suit the model's load and its neighbours.
 func (s *planner) newEngine(gpus slot, m *model, replaces *engine) *engine {
-	e := defaultEngine(gpus, m)
-	e.replaces = replaces
+	e := defaultEngine(gpus, m).propose(replaces)
 	if !m.Memory.HasResizableKVCache() || e.awakeMiB == 0 { // Its cache size is fixed, or its footprint is unknown.
 		return e
 	}
@@ -46,8 +45,8 @@ func (s *planner) newEngine(gpus slot, m *model, replaces *engine) *engine {
 		swaps = swaps || !fits
 	}
 	memory := m.memory()
-	nonKVMiB := e.awakeMiB - e.kvMiB                                                            // weights, overhead and safety margins
-	if old := cmp.Or(replaces, m.standby); old != nil && old.model != m && old.overlaps(gpus) { // Let it sleep here.
+	nonKVMiB := e.awakeMiB - e.kvMiB                                                              // weights, overhead and safety margins
+	if old := cmp.Or(replaces, m.standby()); old != nil && old.model != m && old.overlaps(gpus) { // Let it sleep here.
 		footprintMiB = min(footprintMiB, gpus.worker.capacity()-old.asleepMiB)
 	}
 	// If the engine has its GPUs to itself, a low estimate hurts no other engine. Let the KV cache also use the margin

@@ -33,7 +33,7 @@ func (s *Scheduler) evacuate(w *worker) {
 func (s *Scheduler) OnlyEvacuates(name string) bool {
 	m := s.models[name]
 	isChanged := func(e *engine) bool { return e.model != m || !e.worker.Cordoned || e.worker.Obsolete }
-	return m != nil && !m.OnTrial && (m.standby == nil || !isChanged(m.standby)) &&
+	return m != nil && !m.OnTrial && (m.standby() == nil || !isChanged(m.standby())) &&
 		!m.hasEngine(func(e *engine) bool { return e.outdated() && isChanged(e) })
 }
 
@@ -48,5 +48,5 @@ func (s *Scheduler) OnlyResizes(name string) bool {
 	isChanged := func(e *engine) bool {
 		return e.model != m || e.worker.Obsolete || !e.worker.canRun(m) && !m.Memory.SplitsLayers
 	}
-	return (m.standby == nil || !isChanged(m.standby)) && !m.hasEngine(func(e *engine) bool { return e.outdated() && isChanged(e) })
+	return (m.standby() == nil || !isChanged(m.standby())) && !m.hasEngine(func(e *engine) bool { return e.outdated() && isChanged(e) })
 }

@@ -20,12 +20,9 @@ type engine struct {
 	Abilities
 	phase.Lifecycle
 	health
-	reason              Reason    // for its present phase, or for its planned start
-	backgroundStartedAt work.Time // when it was started in the background
-	successorPlannedAt  work.Time // when a rollout first found room for its successor
-	noRoomSince         work.Time // when a rollout first found that it must give way
-	readyAt             work.Time // when its start was complete
-	requests            []*request
+	reason   Reason    // for its present phase, or for its planned start
+	readyAt  work.Time // when its start was complete
+	requests []*request
 
 	startElapsed      time.Duration // spent on the start before it was last suspended
 	lastSuspension    time.Duration // length of the last suspension of its start
@@ -53,9 +50,10 @@ type engine struct {
 	admissionLimit            int  // on requests in flight, derived from its last EngineUsage; 0 means none
 	finishedSinceReport       int  // requests finished since that report
 
-	successor  *engine // was started to take over from this one
-	replaces   *engine // it is starting in the background to take over from this engine
-	retirement Reason  // why it takes no new requests, and stops when it has none; zero while it is in service
+	arrival   *move // by which it takes over from another engine; see replaces
+	departure *move // the last for which a successor was started; see hasSuccessor
+	rolloutWait
+	retirement Reason // why it takes no new requests, and stops when it has none; zero while it is in service
 
 	bufferingSince work.Time // since when the gateway buffers its streams for a pause; 0 if it does not
 
@@ -88,7 +86,7 @@ func (e *engine) busy() bool {
 
 // neededAwake reports whether the engine must be awake, for its own requests or because its model has a queue or is pinned.
 func (e *engine) neededAwake() bool {
-	return !e.idle() || e.replaces == nil && !e.retired() && (len(e.model.queue) > 0 || e.pinned() || e.model.standby != nil)
+	return !e.idle() || e.replaces() == nil && !e.retired() && (len(e.model.queue) > 0 || e.pinned() || e.model.standby() != nil)
 }
 
 // deadline is the earliest time at which a request in flight needs the engine awake. The engine must not be idle.

@@ -61,7 +61,7 @@ func (m *model) excuseShortage(until work.Time) {
 		m.rolledOutAt = until
 	}
 	for _, e := range m.engines {
-		if !e.Started() && e.reason.Code == Changed || e.replaces != nil {
+		if !e.Started() && e.reason.Code == Changed || e.replaces() != nil {
 			for _, x := range e.occupants() {
 				x.model.rolledOutAt = until
 			}

@@ -50,13 +50,14 @@ func (e *engine) learnSize() {
 
 // restartIfSqueezed replaces an engine that has just started partly on the CPU, if that was the scheduler's doing: the
 // estimate was too low for the neighbours or the context that it was given.
-func (e *engine) restartIfSqueezed(ev EngineObserved) {
+func (s *Scheduler) restartIfSqueezed(e *engine, ev EngineObserved) {
 	m, room := e.model, e.usableMiB()*int64(e.gpuCount)
 	choseContext := e.kvMiB > 0 && !ev.SizedItself && !m.Memory.EngineSizesKVCache(e.kvMiB)
 	hasNeighbour := slices.ContainsFunc(e.occupants(), func(x *engine) bool { return x != e && x.Desired() == Awake && !x.pinned() })
 	if ev.Squeezed && e.firstMiB == 0 && room > m.squeezedInMiB && (choseContext || hasNeighbour) {
 		m.squeezedInMiB = room
-		e.retire(because(GPUMemory, "it needs more than was estimated, and starts again with its GPUs to itself").inFavourOf(m))
+		why := because(GPUMemory, "it needs more than was estimated, and starts again with its GPUs to itself").inFavourOf(m)
+		s.beginMove(&move{from: e, why: why}, restarting)
 	}
 }
 

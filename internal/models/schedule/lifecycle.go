@@ -13,7 +13,7 @@ import (
 // prewarmed until it is requested again.
 func (s *Scheduler) unload(m *model, why Reason) {
 	m.unloaded, m.class.pool.stale = true, true
-	s.endStandby(m.current, false)
+	s.endStandby(m.current, done)
 	s.refuseWhere(m, work.CodeConflict.Reasonf("model %s was unloaded before it was ready", m.Name),
 		func(r *request) bool { return r.IsLoadCommand })
 	for _, e := range m.engines {

@@ -29,12 +29,11 @@ func (m *model) hasEngine(match func(*engine) bool) bool {
 
 // service is what the revisions of a model share: its queue, its load and its engines.
 type service struct {
-	current     *model
-	standby     *engine   // it has given way to a successor that has not answered yet; see giveWay
-	gaveWayAt   work.Time // since when no successor has been in sight
-	rolledOutAt work.Time // when a rollout last held back its capacity
-	waitsFor    string    // why its rollout waits; see lacksLayout
-	waitsUntil  work.Time // when that is checked again
+	current      *model
+	lastGivenWay *move     // see standby
+	rolledOutAt  work.Time // when a rollout last held back its capacity
+	waitsFor     string    // why its rollout waits; see lacksLayout
+	waitsUntil   work.Time // when that is checked again
 
 	queue               []*request // not dispatched yet, in order of arrival
 	outstandingRequests int        // queued and in flight
@@ -94,7 +93,7 @@ func newModel(x Model) *model {
 }
 
 // mustRun reports whether the model needs an awake engine even without requests.
-func (m *model) mustRun() bool { return m.Pinned || m.standby != nil }
+func (m *model) mustRun() bool { return m.Pinned || m.standby() != nil }
 
 // setModels replaces the set of models.
 func (s *Scheduler) setModels(all []Model) {
@@ -128,7 +127,7 @@ func (s *Scheduler) setModels(all []Model) {
 		s.updateActive(s.models[x.Name])
 	}
 	slices.SortFunc(s.sortedModels, func(a, b *model) int { return cmp.Compare(a.Name, b.Name) })
-	s.plannedStarts = nil // The planned starts were sized for the old definitions.
+	s.pendingStarts = nil // The planned starts were sized for the old definitions.
 	for _, c := range s.classes {
 		c.models = slices.DeleteFunc(slices.Clone(s.sortedModels), func(m *model) bool { return m.class != c })
 	}
@@ -141,7 +140,7 @@ func (s *Scheduler) setModels(all []Model) {
 // removeModel rejects a model's queued requests. Its engines stop once their requests in flight have finished.
 func (s *Scheduler) removeModel(m *model) {
 	delete(s.pastDemand, m.Name)
-	m.Pinned, m.MinReplicas, m.standby = false, 0, nil
+	m.Pinned, m.MinReplicas, m.lastGivenWay = false, 0, nil
 	for len(m.queue) > 0 {
 		s.refuse(m.queue[0], work.CodeNotFound.Reasonf("model %s was removed", m.Name), 0)
 	}

@@ -33,7 +33,7 @@ func (s *Scheduler) observe(ev EngineObserved) {
 		s.stop(e, e.reason)
 		s.removeEngine(e, e.reason)
 	case ev.State == e.Desired():
-		e.restartIfSqueezed(ev)
+		s.restartIfSqueezed(e, ev)
 		if e.State() != e.Desired() {
 			s.completeChange(e, ev)
 		}
@@ -102,7 +102,7 @@ func (s *Scheduler) completeChange(e *engine, ev EngineObserved) {
 	if loaded && e.usable() && !e.outdated() {
 		s.takeOver(e)
 	}
-	e.replaces = nil
+	e.arrival.enter(s.now, abandoned) // Unless it has just taken over, it is no longer wanted for that.
 }
 
 // applyMeasurements updates an engine's accounted memory, and its model's estimates, from a worker's report. The engine

@@ -10,7 +10,7 @@ import (
 // the scheduler can still make room: by a swap, by shrinking a pinned engine's cache, or by trading a worker.
 func (s *Scheduler) ShutOutBy(name string) (pinned []string) {
 	m := s.models[name]
-	if m == nil || m.standby != nil || m.hasEngine((*engine).outdated) {
+	if m == nil || m.standby() != nil || m.hasEngine((*engine).outdated) {
 		return nil
 	}
 	defer func(next work.Time) { s.nextTick = next }(s.nextTick) // Undo the ticks that isPlaceable requests.

@@ -14,10 +14,8 @@ import (
 // footprints are its memory per GPU with the smallest KV cache, and with the one that its load needs.
 
 // staysOnGPUs reports whether the engine is to stay on its GPUs: it is usable, and no other engine is taking over from
-// it. A successor whose desired state is Cold (stopped) does not count.
-func (e *engine) staysOnGPUs() bool {
-	return e.usable() && (e.successor == nil || e.successor.Desired() == Cold)
-}
+// it.
+func (e *engine) staysOnGPUs() bool { return e.usable() && !e.hasSuccessor() }
 
 // readyAndResident reports whether the engine has completed its start and is to stay on its GPUs.
 func (e *engine) readyAndResident() bool { return e.Started() && e.staysOnGPUs() }

@@ -48,7 +48,7 @@ func (s *Scheduler) collectWaitingModels() []waitingModel {
 				all = append(all, waitingModel{model: m, pausedEngine: e, due: m.queueDeadline()})
 				mustWake = true
 			}
-			if e.usable() && e.replaces == nil && (mustWake || e.Desired() == Awake) {
+			if e.usable() && e.replaces() == nil && (mustWake || e.Desired() == Awake) {
 				replicas++
 				wakePending = wakePending || e.Started() && e.State() != Awake || mustWake
 				if !e.Started() {
@@ -62,8 +62,8 @@ func (s *Scheduler) collectWaitingModels() []waitingModel {
 		case replicas < m.MinReplicas && !m.broken(s.now):
 			all = append(all, waitingModel{model: m, due: min(s.now, m.queueDeadline())})
 		case unserved > 0:
-			all = append(all, waitingModel{model: m, due: m.queueDeadline(), extraReplica: replicas > 0 && m.standby == nil})
-		case m.Pinned && replicas == 0 || m.standby != nil && unserved == len(m.queue):
+			all = append(all, waitingModel{model: m, due: m.queueDeadline(), extraReplica: replicas > 0 && m.standby() == nil})
+		case m.Pinned && replicas == 0 || m.standby() != nil && unserved == len(m.queue):
 			all = append(all, waitingModel{model: m, due: s.now})
 		}
 	}
@@ -213,7 +213,7 @@ func (s *Scheduler) bestPlan(d waitingModel) (best *plan) {
 	// Consider waking one of the model's own engines.
 	skipColdStart := false
 	for _, e := range m.engines {
-		if e.usable() && e.Desired() == Asleep && e.idle() && e.replaces == nil && !e.blockedByPinned() {
+		if e.usable() && e.Desired() == Asleep && e.idle() && e.replaces() == nil && !e.blockedByPinned() {
 			// Prefer waking: a slow cold start would hold other models' memory for longer than this demand has to wait.
 			skipColdStart = skipColdStart || !e.Started() || m.timesOn(e.worker).Start > m.TTFT/2
 			consider(s.planFor(d, e, false /* isNew */))
@@ -386,10 +386,10 @@ func (s *Scheduler) execute(d waitingModel, p *plan) bool {
 
 	why := because(Requested, "requests waiting: %d", len(m.queue)+len(e.requests))
 	switch {
-	case e.replaces != nil:
-		why = e.replaces.replacementReason(e)
-	case m.standby != nil && !e.Started():
-		why = m.standby.retirement
+	case e.replaces() != nil:
+		why = e.replaces().replacementReason(e)
+	case m.standby() != nil && !e.Started():
+		why = m.standby().retirement
 	case d.background && m.wantsReplica():
 		why = because(Prewarmed, "its load needs %d replicas", m.replicas.Least)
 	case m.Pinned && m.outstandingRequests == 0:

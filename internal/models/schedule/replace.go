@@ -9,8 +9,7 @@ import (
 	"github.com/gpupool/gpupool/internal/models/schedule/capacity"
 )
 
-// An inference engine is moved, or its KV cache resized, by starting a replacement. If there is memory for both, the old
-// engine serves until the replacement is ready.
+// These rules propose the moves (move.go) that relieve a GPU, resize a KV cache or empty a surplus worker.
 //
 // A slot is the range of a worker's GPUs on which an engine runs, and its neighbours are the other engines on those
 // GPUs. A retired engine takes no new requests, and stops once it has none.
@@ -163,7 +162,7 @@ func (s *Scheduler) restartInPlace() {
 			if waitedEnough && !e.isLastMinimumReplica() && (oversized || e.kvStarved(s.now, restartMissRate)) {
 				next := s.newEngine(e.slot, m, e)
 				m.needsHostCache = m.historyTokens > next.kvTokens()
-				s.giveWay(e, e.replacementReason(next))
+				s.beginMove(&move{from: e, why: e.replacementReason(next)}, givingWay)
 				m.reservedSlot = e.slot // The model is served first on the GPUs that it frees.
 				e.noteReplacement(s.now)
 			}
@@ -178,21 +177,7 @@ func (s *Scheduler) shrinkPinned(e *engine, unplaced []*model) {
 		return
 	}
 	if next := s.newEngine(e.slot, m, e); next.awakeMiB < e.awakeMiB {
-		e.retire(e.replacementReason(next))
-	}
-}
-
-// noteReplacement doubles the backoff until the model's next replacement, so that resizing cannot thrash. It also
-// halves the SLO miss counts of the engine's GPUs, which describe the old placement.
-func (e *engine) noteReplacement(now work.Time) {
-	b := &e.model.replaceBackoff
-	if now > b.until.Add(time.Hour) {
-		b.count = 0
-	}
-	b.until = now.Add(time.Minute << min(b.count, 5))
-	b.count++
-	for _, d := range e.devices() {
-		d.sloMisses.Halve()
+		s.beginMove(&move{from: e, why: e.replacementReason(next)}, restarting)
 	}
 }
 
@@ -234,7 +219,7 @@ func (s *Scheduler) reconsiderStarts() {
 		}
 		var worst *engine
 		for _, m := range s.active {
-			if len(m.engines) != 1 || len(m.queue) < 2 || m.class != w.class || s.now < m.replaceBackoff.until || m.standby != nil || !s.accepts(w, m) {
+			if len(m.engines) != 1 || len(m.queue) < 2 || m.class != w.class || s.now < m.replaceBackoff.until || m.standby() != nil || !s.accepts(w, m) {
 				continue
 			}
 			e := m.engines[0]
@@ -245,7 +230,7 @@ func (s *Scheduler) reconsiderStarts() {
 			}
 		}
 		if worst != nil {
-			worst.retire(because(Moved, "its start has hardly begun, and it can have GPUs of its own"))
+			s.beginMove(&move{from: worst, why: because(Moved, "its start has hardly begun, and it can have GPUs of its own")}, restarting)
 			worst.noteReplacement(s.now)
 			s.stop(worst, worst.retirement)
 			worst.model.reservedSlot = w.allGPUs()

@@ -4,11 +4,18 @@ import (
 	"cmp"
 	"slices"
 
+	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/schedule/capacity"
 )
 
 // A rollout replaces outdated engines in the way that moves and resizes do. The successor starts in the background, and
 // takes over once it answers. Only if there is no room for both does the old engine give way first.
+
+// rolloutWait is how long the rollout has tried to replace an outdated engine.
+type rolloutWait struct {
+	roomSince   work.Time // when it first found room for a successor
+	noRoomSince work.Time // when it first found that the engine must give way
+}
 
 // revise makes x the current revision of m. Engines keep the revision that they were started with, so that returning to
 // it restarts nothing.
@@ -17,15 +24,14 @@ func (s *Scheduler) revise(m *model, x Model) {
 	if m.Launch != x.Launch {
 		m.learned = learned{kvTokens: m.kvTokens} // The traffic stays the same.
 		s.clearFailures(m)
-		s.endStandby(m, true)
+		s.endStandby(m, abandoned)
 	}
 	for _, e := range m.engines {
 		if e.model == m {
 			e.model = &previous
 		}
 		if e.model.Launch == x.Launch {
-			m.learned, e.model, e.successorPlannedAt = e.model.learned, m, 0
-			e.noRoomSince = 0
+			m.learned, e.model, e.rolloutWait = e.model.learned, m, rolloutWait{}
 			if x.OnTrial && e.Started() && e.usable() { // A successor of the abandoned revision may still be starting.
 				s.emit(RevisionTried{Model: x.Name, Launch: x.Launch, Unproven: e.unproven})
 			}
@@ -44,7 +50,7 @@ func (e *engine) upToDate() bool { return e.readyAndResident() && !e.outdated() 
 
 // Rollout reports whether a model has engines left to replace, and the failure that holds this up, if any.
 func (s *Scheduler) Rollout(name string) (pending bool, failure string) {
-	if m := s.models[name]; m != nil && (m.standby != nil || m.hasEngine((*engine).outdated)) {
+	if m := s.models[name]; m != nil && (m.standby() != nil || m.hasEngine((*engine).outdated)) {
 		return true, m.lastFailure
 	}
 	return false, ""
@@ -58,7 +64,7 @@ func (s *Scheduler) rollOut() {
 	}
 	slots := maxSuccessors
 	for _, m := range slices.Backward(s.active) { // Backward, because a model may leave the list.
-		if m.standby == nil {
+		if m.standby() == nil {
 			continue
 		}
 		slots, m.rolledOutAt = 0, s.now // Its requests wait, so no other start may compete.
@@ -74,11 +80,7 @@ func (s *Scheduler) rollOut() {
 			s.nextRollout = s.now.Add(rolloutInterval)
 			s.dueOrSetTimer(s.nextRollout)
 			m.excuseShortage(s.nextRollout)
-			for _, next := range m.engines { // A restart of the server has lost the link to its successor.
-				if next.model == m && next.reason.Code == Adopted && !next.Started() && next.replaces == nil && e.readyAndResident() {
-					next.replaces, next.backgroundStartedAt, e.successor = e, s.now, next
-				}
-			}
+			s.resumeRollout(e)
 			switch {
 			case !e.Started():
 				if !m.OnTrial || e.model.OnTrial || !e.neededAwake() { // Otherwise requests wait for a revision that works.
@@ -98,6 +100,17 @@ func (s *Scheduler) rollOut() {
 	}
 }
 
+// resumeRollout finds an outdated engine's successor again, after a restart of the server has lost their move.
+func (s *Scheduler) resumeRollout(old *engine) {
+	m := old.model.current
+	for _, next := range m.engines {
+		isAdoptedStart := next.reason.Code == Adopted && !next.Started()
+		if isAdoptedStart && next.model == m && next.replaces() == nil && old.readyAndResident() {
+			s.beginMove(&move{from: old, to: next}, starting)
+		}
+	}
+}
+
 // replaceOutdated plans a successor where it harms nobody, or else asks the pool for a GPU. If the pool has none, any
 // spare memory will do, and failing that the engine gives way. It reports whether the rollout may go on.
 func (s *Scheduler) replaceOutdated(old *engine) bool {
@@ -113,7 +126,7 @@ func (s *Scheduler) replaceOutdated(old *engine) bool {
 	}
 	for _, w := range s.workers {
 		for _, gpus := range w.slots(c) {
-			for _, e := range slices.Concat(gpus.occupants(), s.plannedStarts) {
+			for _, e := range slices.Concat(gpus.occupants(), s.pendingStarts) {
 				if e.model == m && !e.Started() {
 					return true // A model replaces one replica at a time.
 				}
@@ -121,8 +134,8 @@ func (s *Scheduler) replaceOutdated(old *engine) bool {
 			if !s.accepts(w, m) || m.runsOn(gpus, old) {
 				continue
 			}
-			if slices.ContainsFunc(slices.Concat(w.engines, s.plannedStarts), func(e *engine) bool {
-				return e.overlaps(gpus) && (e.replaces != nil || e.retired())
+			if slices.ContainsFunc(slices.Concat(w.engines, s.pendingStarts), func(e *engine) bool {
+				return e.overlaps(gpus) && (e.replaces() != nil || e.retired())
 			}) {
 				mayGetRoom = true
 				continue
@@ -138,9 +151,9 @@ func (s *Scheduler) replaceOutdated(old *engine) bool {
 
 	patience := maxSuspendedStarts*m.timesOn(old.worker).Start + backgroundInterval
 	switch {
-	case best != nil && (s.now < cmp.Or(old.successorPlannedAt, s.now).Add(patience) || !poolIsFull):
-		old.successorPlannedAt = cmp.Or(old.successorPlannedAt, s.now)
-		s.plannedStarts = append(s.plannedStarts, best)
+	case best != nil && (s.now < cmp.Or(old.roomSince, s.now).Add(patience) || !poolIsFull):
+		old.roomSince = cmp.Or(old.roomSince, s.now)
+		s.beginMove(best.arrival, awaitingRoom)
 	case mayGetRoom || m.lastFailure != "":
 	case poolIsFull && (s.awaitsNode(old) || s.lacksLayout(old)):
 		c.claimSlot(s.now, capacity.Rollout)
@@ -151,7 +164,7 @@ func (s *Scheduler) replaceOutdated(old *engine) bool {
 			}
 			return true
 		}
-		s.giveWay(old, because(Changed, "there is no room for its successor beside it"))
+		s.beginMove(&move{from: old, why: because(Changed, "there is no room for its successor beside it")}, givingWay)
 		return false
 	default:
 		c.claimSlot(s.now, capacity.Rollout)
@@ -159,59 +172,10 @@ func (s *Scheduler) replaceOutdated(old *engine) bool {
 	return true
 }
 
-// giveWay takes an engine out of service before its successor starts. Meanwhile it stands by: it sleeps or stops only as
-// far as its memory is needed.
-func (s *Scheduler) giveWay(e *engine, why Reason) {
-	m := e.model.current
-	e.retire(why)
-	if m.standby == nil && count(m.engines, (*engine).usable) < m.MaxReplicas && (why.Code == Changed || m.inUse(s.now)) {
-		m.standby, m.gaveWayAt = e, s.now
-		s.updateActive(m)
-	}
-	s.dueOrSetTimer(s.now + 1)
-}
-
-// limitStandby ends a standby for which no successor is in sight.
-func (s *Scheduler) limitStandby(m *model) {
-	switch {
-	case !m.standby.idle() || s.displacement != nil && m.standby.worker.inFlight > 0 ||
-		m.hasEngine(func(e *engine) bool { return !e.Started() }):
-		m.gaveWayAt = s.now
-	case !s.dueOrSetTimer(m.gaveWayAt.Add(maxStandby)):
-	case m.hasEngine((*engine).upToDate): // Another replica serves, and its load may add more.
-		s.endStandby(m, false)
-	case !s.isPlaceable(m) || m.hasEngine((*engine).usable):
-		s.failRevision(m, "the pool has no room for it, even without its old engine")
-	}
-}
-
-// endStandby lets a model's standby engine stop, or puts it back in service.
-func (s *Scheduler) endStandby(m *model, comesBack bool) {
-	if m.standby != nil && comesBack {
-		m.standby.retirement = Reason{}
-	}
-	m.standby = nil
-	s.updateActive(m)
-}
-
-// takeOver retires the engines that e, which has just completed its start, makes unnecessary.
-func (s *Scheduler) takeOver(e *engine) {
-	m := e.model
-	upToDate := count(m.engines, (*engine).upToDate)
-	for _, old := range m.engines {
-		if old == e.replaces || old.outdated() && upToDate >= m.MaxReplicas {
-			old.worker.releaseIfEmpty = old.worker.releaseIfEmpty || old.outdated()
-			old.retire(old.replacementReason(e))
-		}
-	}
-	s.endStandby(m, false)
-	s.emit(e.tried())
-}
-
 // failRevision notes that a model's current revision could not be run.
 func (s *Scheduler) failRevision(m *model, failure string) {
 	m.lastFailure = failure
-	s.endStandby(m, true)
+	s.endStandby(m, abandoned)
 	s.refuseWhere(m, m.brokenReason(), func(r *request) bool { return r.IsLoadCommand || r.NeedsCurrent })
 	s.emit(RevisionTried{Model: m.Name, Launch: m.Launch, Failure: failure})
 }

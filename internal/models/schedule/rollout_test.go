@@ -32,7 +32,7 @@ func TestReplicasAreReplacedOneAtATime(t *testing.T) {
 func TestOnlyOneModelGivesWayAtATime(t *testing.T) {
 	w := playing(t, "a named; b named", "worker 1 awake=a; worker 2 awake=b")
 	w.play(t, "models a named program=new\nb named program=new")
-	unittest.Equal(t, "models that wait for a start", count(w.s.sortedModels, func(m *model) bool { return m.standby != nil }), 1)
+	unittest.Equal(t, "models that wait for a start", count(w.s.sortedModels, func(m *model) bool { return m.standby() != nil }), 1)
 }
 
 func TestAdoptedSuccessorFindsItsPredecessor(t *testing.T) {
@@ -40,7 +40,7 @@ func TestAdoptedSuccessorFindsItsPredecessor(t *testing.T) {
 	w.s.Step(w.now, WorkerUpdated{ID: 1, HostMiB: 1 << 20, DeviceMiB: 80 << 10, UsableGPUMiB: 78 << 10, Engines: []EngineObserved{
 		{EngineName: "a", Launch: "old", State: Awake}, {EngineName: EngineName("a", 2), Launch: "new", State: Cold, ChangingTo: Awake},
 	}})
-	unittest.Equal(t, "linked", w.s.engine(1, EngineName("a", 2)).replaces == w.s.engine(1, "a"), true)
+	unittest.Equal(t, "linked", w.s.engine(1, EngineName("a", 2)).replaces() == w.s.engine(1, "a"), true)
 }
 
 func TestEmptyWorkerOfACordonedNodeIsReleased(t *testing.T) {

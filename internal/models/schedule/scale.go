@@ -154,7 +154,7 @@ func leavesFirst(a, b *worker) int {
 // releaseSurplus releases the surplus workers on which no model in use depends.
 func (s *Scheduler) releaseSurplus(c *class) {
 	for _, w := range c.workers {
-		if w.surplusSince == 0 || w.hasEngine(func(e *engine) bool { return e.replaces != nil && e.replaces.outdated() }) {
+		if w.surplusSince == 0 || w.hasEngine(func(e *engine) bool { return e.replaces() != nil && e.replaces().outdated() }) {
 			continue
 		}
 		hasUnusedGPU := slices.ContainsFunc(w.devices, func(d *device) bool { return !slices.ContainsFunc(d.engines, isLastReplicaInUse(s.now)) })

@@ -41,7 +41,7 @@ type Scheduler struct {
 	displacement        *displacement  // the class for which other classes' workers are being drained
 	lastBackgroundRound work.Time      // when background starts (those that no request waits for) were last considered
 	nextRollout         work.Time      // when outdated engines are next considered
-	plannedStarts       []*engine      // background starts for which room is being made
+	pendingStarts       []*engine      // background starts for which room is being made
 	waitingModels       []waitingModel // scratch space
 
 	// See shortlist.go.

@@ -40,7 +40,7 @@ func (s *Scheduler) setStalled(ev StartStalled) {
 // lastStartProgress returns the last time of progress among the engine starts that a model's queue depends on: the
 // model's own, and those that hold memory which it needs.
 func (s *Scheduler) lastStartProgress(m *model) (at work.Time) {
-	if m.standby != nil { // Its last streams may take long.
+	if m.standby() != nil { // Its last streams may take long.
 		return s.now
 	}
 	stalled := m.hasEngine(func(e *engine) bool { return e.Phase() == phase.Starting && e.stalled })
@@ -119,6 +119,6 @@ func (e *engine) mustComplete(now work.Time) bool {
 	spent, expected := e.startProgress(now)
 	m := e.model
 	urgent := len(m.engines) == 1 && len(m.queue) > 0 && now.Add(expected-spent) > m.queue[0].arrived.Add(maxColdWait) && expected < maxColdWait
-	freesWorker := e.replaces != nil && e.replaces.worker.surplusSince != 0 && spent > expected/youngStartDivisor
+	freesWorker := e.replaces() != nil && e.replaces().worker.surplusSince != 0 && spent > expected/youngStartDivisor
 	return e.startProgressing() && (urgent || freesWorker) && spent < 2*expected
 }

@@ -64,6 +64,7 @@ func (s *Scheduler) removeEngine(e *engine, why Reason) {
 	}
 	s.transition(e, phase.Stopped, why)
 	e.book(0, 0)
+	e.arrival.enter(s.now, abandoned)
 }
 
 // command tells the worker to begin a phase of an engine. reloadFrom names the engine whose process it takes over by
@@ -99,7 +100,7 @@ func (s *Scheduler) wake(e *engine, m *model, why Reason) {
 		to, reloadFrom = phase.Reloading, e.name
 		s.transition(e, phase.Stopped, because(GPUMemory, "its idle engine loads other weights").inFavourOf(m))
 		e.model.engines, m.engines = without(e.model.engines, e), append(m.engines, e)
-		e.model, e.replaces, e.successor = m, nil, nil
+		e.model, e.arrival, e.departure = m, nil, nil
 		e.name = e.worker.unusedEngineName(m)
 	}
 	e.book(max(e.gpu.MiB(), e.awakeFootprint()), e.host.MiB())
@@ -144,7 +145,7 @@ func (s *Scheduler) stopRetired() {
 			startsOnLeavingWorker := !e.Started() && !w.schedulable() && !w.released
 			// An engine of the current revision need not stand by, since it could be started again.
 			m := e.model.current
-			standsBy := m.standby == e && e.model != m && s.accepts(w, m)
+			standsBy := m.standby() == e && e.model != m && s.accepts(w, m)
 			if (e.retired() && !standsBy || startsOnLeavingWorker) && e.idle() {
 				s.stop(e, cmp.Or(e.retirement, w.exitReason))
 			}

@@ -82,7 +82,7 @@ func (s *victimSelector) victimsOn(gpu *device, waiting waitingModel, p *plan, s
 	for _, e := range gpu.engines {
 		switch v, ok := s.asVictim(e, waiting, p); {
 		case !ok || p.displaces(e): // It cannot be displaced, or is already a victim for another GPU.
-		case !e.Started() && (e.neededAwake() || e.replaces != nil):
+		case !e.Started() && (e.neededAwake() || e.replaces() != nil):
 			startingEngines = append(startingEngines, v)
 		default:
 			candidates = append(candidates, v)

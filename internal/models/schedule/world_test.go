@@ -135,7 +135,7 @@ func (w *world) noteStarts() {
 			w.started = w.now
 		}
 	}
-	if slices.ContainsFunc(w.s.active, func(m *model) bool { return m.standby != nil }) {
+	if slices.ContainsFunc(w.s.active, func(m *model) bool { return m.standby() != nil }) {
 		w.started = w.now
 	}
 }
