@@ -152,7 +152,7 @@ func (s *Scheduler) candidates(m *model) (all []candidate) {
 	}
 
 	quiet := func(gpus slot) bool {
-		return gpus.worker.surplusSince == 0 && m.class.ownsOrBorrows(gpus.worker) && !gpus.contended() &&
+		return !gpus.worker.isSurplus() && m.class.ownsOrBorrows(gpus.worker) && !gpus.contended() &&
 			!slices.ContainsFunc(gpus.occupants(), func(e *engine) bool { return !e.Started() })
 	}
 	for _, gpus := range s.shortlist(m, quiet) {
@@ -217,7 +217,7 @@ func (s *Scheduler) fitsInSpareMemory(e *engine) bool {
 			largestWakeMiB = max(largestWakeMiB, wakeMiB)
 			if other.model.DutyCycle() > mostlyAwake || other.pinned() || other.Started() && !other.CanSleep {
 				busyMiB += wakeMiB
-			} else if e.replaces() != nil && e.replaces().worker.surplusSince == 0 && other.model.Rate()*m.timesOn(w).Start.Seconds() > likelyRequests {
+			} else if e.replaces() != nil && !e.replaces().worker.isSurplus() && other.model.Rate()*m.timesOn(w).Start.Seconds() > likelyRequests {
 				// The other engine is likely to get a request during the start. Giving a worker back is worth that.
 				interruptingMiB = max(interruptingMiB, wakeMiB)
 			}

@@ -27,7 +27,7 @@ func (s *Scheduler) advanceDisplacement() {
 	// End the displacement if its class no longer waits for GPUs, or no longer needs any.
 	if d := s.displacement; d != nil && (d.class.awaitingGPUsSince == 0 || !s.isActive(d.class)) {
 		if len(d.victims) > 0 {
-			d.victims[0].draining = false
+			d.victims[0].stay(draining)
 			s.dueOrSetTimer(s.now + 1) // Run another cycle at once.
 		}
 		d.class.failedDisplacements = 0
@@ -41,7 +41,7 @@ func (s *Scheduler) advanceDisplacement() {
 	for _, w := range s.workers {
 		overCap := d.caps(w.class) && w.class.size() > d.maxWorkers[w.class]
 		if w.schedulable() && overCap && w == w.class.workers[len(w.class.workers)-1] {
-			w.draining, w.exitReason = true, d.reason // The pool granted this worker before the cap took effect.
+			w.leave(s.now, draining, d.reason) // The pool granted this worker before the cap took effect.
 		}
 	}
 

@@ -18,10 +18,10 @@ func TestOnlyWorkersThatWouldHelpAreDrained(t *testing.T) {
 func TestDrainEndsWithTheDemandForItsGPUs(t *testing.T) {
 	w := playing(t, "a class=one; b class=other", "worker 1 class=one awake=a; ask a 1 then=1m; ask b 2; blocked class=other then=10s")
 	x := w.s.worker(1)
-	unittest.Equal(t, "drains for", x.exitReason.ForModel, "b")
+	unittest.Equal(t, "drains for", x.exit.reason.ForModel, "b")
 	unittest.Equal(t, "starts that were in vain", x.class.abortedStarts, 0)
 	w.over(2)
-	unittest.Equal(t, "drains on", x.draining, false)
+	unittest.Equal(t, "drains on", x.exit.phase, staying)
 }
 
 func TestPinnedModelsNeedRoomToBeAwakeTogether(t *testing.T) {

@@ -106,13 +106,12 @@ func (s *Scheduler) timeOutStateChanges() {
 				e.suspectUntil = 0
 			}
 			switch {
-			case e.Settled() || w.released: // No confirmation is expected.
+			case e.Settled() || w.exit.phase == released: // No confirmation is expected.
 			case e.model.OnTrial && e.stalled && e.Phase() == phase.Starting && e.neededAwake() && s.mayAbandon(e):
 				s.fail(e, EngineObserved{Failure: "its start made no progress, and the model had no other engine"})
 			case !s.dueOrSetTimer(e.changeDeadline()): // The worker still has time, and a timer is now set for the deadline.
 			case e.Desired() == Cold: // It is the stop that timed out.
-				w.exitReason = because(Failed, "its worker could not stop an engine")
-				s.release(w)
+				s.release(w, because(Failed, "its worker could not stop an engine"))
 			default:
 				s.fail(e, EngineObserved{Failure: fmt.Sprintf("it was not %s after %s", e.Desired(), s.now.Sub(e.Since()))})
 			}

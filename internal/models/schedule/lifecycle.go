@@ -99,17 +99,6 @@ func (s *planner) hasQueue(c *class) bool {
 	})
 }
 
-// retireWorker releases a worker once its requests have finished, and does not replace it until load
-// calls for that.
-func (s *Scheduler) retireWorker(w *worker, why Reason) {
-	w.draining, w.exitReason = true, why
-	for _, c := range s.classes {
-		if c.ownsOrBorrows(w) {
-			c.forgoReplacement()
-		}
-	}
-}
-
 // IdleWorkers lists the workers that have had no request for minIdle, least loaded first. It returns none while another
 // worker is about to return its GPUs, because those may be enough.
 func (s *Scheduler) IdleWorkers(now work.Time, minIdle time.Duration) (ids []WorkerID) {

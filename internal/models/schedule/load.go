@@ -126,7 +126,7 @@ func (s *planner) estimateLoads() {
 		c.assignHomes()
 		c.coldModelsDutyCycle = 0
 		kept := cacheDecayPerMille
-		if slices.ContainsFunc(c.workers, func(w *worker) bool { return w.surplusSince != 0 }) {
+		if slices.ContainsFunc(c.workers, (*worker).isSurplus) {
 			kept = shrinkingCacheDecayPerMille
 		}
 		for _, m := range c.models {

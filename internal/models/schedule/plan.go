@@ -307,7 +307,7 @@ func (s *Scheduler) planFor(d waitingModel, e *engine, isNew bool) *plan {
 		if !s.cfg.KeepWarm && s.now > d.due.Add(rentedSlotPatience) { // Scale-down is going to move engines anyway.
 			p.score = times.Start + time.Duration(e.interference()*float64(m.TTFT))
 		}
-		if w.surplusSince != 0 || !m.class.ownsOrBorrows(w) { // The worker is being scaled down, or is another class's.
+		if w.isSurplus() || !m.class.ownsOrBorrows(w) { // The worker is being scaled down, or is another class's.
 			p.score += times.Start
 		}
 	case e.model.current != m: // Load the weights into another model's engine.

@@ -17,7 +17,7 @@ func TestColdStartAvoidsLeavingWorkersAndKeepsItsSlot(t *testing.T) {
 	w := playing(t, "a", "worker 1; worker 2")
 	chosen := func() *worker { return w.s.bestPlan(w.demandOf("a")).engine.worker }
 	first := chosen()
-	first.surplusSince = w.now
+	first.leave(w.now, surplus, Reason{})
 	unittest.Equal(t, "on a worker that is scaled down", chosen() == first, false)
 	w.s.models["a"].reservedSlot = first.allGPUs()
 	unittest.Equal(t, "where engines already gave way", chosen() == first, true)

@@ -20,7 +20,7 @@ func (s *planner) replacementGain(old, replacement *engine, oldInterference, new
 	m := replacement.model
 	if m.runsOn(replacement.slot, old) || // Another replica is on those GPUs.
 		s.now < m.replaceBackoff.until ||
-		replacement.worker.surplusSince != 0 && replacement.slot != old.slot { // It would move to a worker that is being scaled down.
+		replacement.worker.isSurplus() && replacement.slot != old.slot { // It would move to a worker that is being scaled down.
 		return 0
 	}
 
@@ -31,7 +31,7 @@ func (s *planner) replacementGain(old, replacement *engine, oldInterference, new
 	switch {
 	case old.awayFromHome(), old.onDisk() && replacement.slot != old.slot && replacement.canStayAwake():
 		return 1 / (1 + newInterference)
-	case old.worker.surplusSince != 0 && replacement.worker != old.worker && m.inUse(s.now):
+	case old.worker.isSurplus() && replacement.worker != old.worker && m.inUse(s.now):
 		return 5 + 1/(1+newInterference) // Move off a worker that is being scaled down.
 	case oldInterference-newInterference > margin &&
 		replacement.slot != old.slot &&
@@ -214,7 +214,7 @@ func (e *engine) worthRestartingElsewhere(now work.Time, next *engine) bool {
 // are empty now.
 func (s *Scheduler) reconsiderStarts() {
 	for _, w := range s.workers {
-		if len(w.engines) > 0 || w.surplusSince != 0 {
+		if len(w.engines) > 0 || w.isSurplus() {
 			continue
 		}
 		var worst *engine

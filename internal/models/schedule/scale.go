@@ -41,18 +41,6 @@ func (s *Scheduler) scale(c *class) {
 	s.releaseSurplus(c)
 }
 
-// releaseDrained releases a draining or preempted worker once it has no requests, or just before its deadline.
-func (s *Scheduler) releaseDrained(c *class) {
-	for _, w := range s.workers {
-		if w.class != c || w.schedulable() {
-			continue
-		}
-		if w.inFlight == 0 || w.exitDeadline != 0 && s.dueOrSetTimer(w.exitDeadline.Add(-releaseLeadTime)) {
-			s.release(w)
-		}
-	}
-}
-
 // countSlots returns the class's own workers, and its slots on the wider workers that will stay.
 func (s *workerSet) countSlots(c *class) (own, borrowed int) {
 	for _, w := range s.workers {
@@ -60,7 +48,7 @@ func (s *workerSet) countSlots(c *class) (own, borrowed int) {
 		case !w.schedulable() || !c.ownsOrBorrows(w):
 		case w.class == c:
 			own++
-		case w.surplusSince == 0:
+		case !w.isSurplus():
 			borrowed += len(w.slots(c))
 		}
 	}
@@ -106,19 +94,20 @@ func (s *planner) markSurplus(c *class, excess int) {
 	for _, w := range c.workers {
 		switch {
 		case excess <= 0 || !w.schedulable() || s.cfg.keepsWarm(w):
-			w.surplusSince = 0
-		case w.surplusSince != 0:
+			w.stay(surplus)
+		case w.isSurplus():
 			marked = append(marked, w)
 		case !w.hasPinned() && (w.AlsoClasses == nil || !w.hasEngine(isLastReplicaInUse(s.now))):
 			others = append(others, w)
 		}
 	}
-	if excess > 1 && slices.ContainsFunc(marked, func(w *worker) bool { return s.now > w.surplusSince.Add(maxScaleDownTime) }) {
+	if excess > 1 && slices.ContainsFunc(marked, func(w *worker) bool { return s.now > w.exit.since.Add(maxScaleDownTime) }) {
 		excess-- // The others lack room that the plan does not know of, so one more stays to take the rest.
 	}
 	for len(marked) > max(excess, 0) {
 		w := slices.MaxFunc(marked, leavesFirst)
-		w.surplusSince, marked = 0, without(marked, w)
+		w.stay(surplus)
+		marked = without(marked, w)
 	}
 	for len(marked) < excess && len(others) > 0 && s.startBacklog(c) == 0 {
 		w := slices.MinFunc(others, leavesFirst)
@@ -129,8 +118,8 @@ func (s *planner) markSurplus(c *class, excess int) {
 		if !s.dueOrSetTimer(w.joinedAt.Add(grace)) {
 			return
 		}
-		w.surplusSince, marked, others = s.now, append(marked, w), without(others, w)
-		w.exitReason = because(ScaledDown, "the load needs %d of %d workers", c.desired.Workers, len(c.workers))
+		w.leave(s.now, surplus, because(ScaledDown, "the load needs %d of %d workers", c.desired.Workers, len(c.workers)))
+		marked, others = append(marked, w), without(others, w)
 	}
 }
 
@@ -138,7 +127,7 @@ func (s *planner) markSurplus(c *class, excess int) {
 func leavesFirst(a, b *worker) int {
 	keptOnHost := func(w *worker) (gpus int) {
 		for _, x := range w.hostMemory.machine.workers {
-			if x.surplusSince == 0 && x.schedulable() {
+			if x.exit.phase == staying {
 				gpus += len(x.devices)
 			}
 		}
@@ -153,20 +142,27 @@ func leavesFirst(a, b *worker) int {
 
 // releaseSurplus releases the surplus workers on which no model in use depends.
 func (s *Scheduler) releaseSurplus(c *class) {
+	isRollingOut := func(e *engine) bool { return e.replaces() != nil && e.replaces().outdated() }
 	for _, w := range c.workers {
-		if w.surplusSince == 0 || w.hasEngine(func(e *engine) bool { return e.replaces() != nil && e.replaces().outdated() }) {
+		if !w.isSurplus() || w.hasEngine(isRollingOut) {
 			continue
 		}
-		hasUnusedGPU := slices.ContainsFunc(w.devices, func(d *device) bool { return !slices.ContainsFunc(d.engines, isLastReplicaInUse(s.now)) })
-		// The narrow models of a wide worker may need its own GPUs to move to.
-		poolIsFull := w.hasEngine(func(e *engine) bool { return e.model.class.awaitingGPUsSince != 0 && e.model.class.slots == 0 })
-		if !w.busy() && !w.hasEngine(isLastReplicaInUse(s.now)) && s.dueOrSetTimer(w.joinedAt.Add(s.cfg.WorkerIdleTimeout)) {
-			s.release(w)
-		} else if hasUnusedGPU && poolIsFull && !w.hasPinned() && !w.hasEngine((*engine).outdated) &&
-			s.dueOrSetTimer(w.surplusSince.Add(s.cfg.WorkerIdleTimeout)) {
-			w.draining = true
+		isNeeded := w.busy() || w.hasEngine(isLastReplicaInUse(s.now))
+		if !isNeeded && s.dueOrSetTimer(w.joinedAt.Add(s.cfg.WorkerIdleTimeout)) {
+			s.release(w, Reason{})
+		} else if w.blocksItsOwnMoves(s.now) && s.dueOrSetTimer(w.exit.since.Add(s.cfg.WorkerIdleTimeout)) {
+			w.leave(s.now, draining, Reason{})
 		}
 	}
+}
+
+// blocksItsOwnMoves reports whether the narrow models of a wide worker can move only to that worker's own GPUs, some of
+// which they would then leave free.
+func (w *worker) blocksItsOwnMoves(now work.Time) bool {
+	hasUnusedGPU := slices.ContainsFunc(w.devices, func(d *device) bool { return !slices.ContainsFunc(d.engines, isLastReplicaInUse(now)) })
+	poolIsFull := w.hasEngine(func(e *engine) bool { return e.model.class.awaitingGPUsSince != 0 && e.model.class.slots == 0 })
+	mayDrain := !w.hasPinned() && !w.hasEngine((*engine).outdated)
+	return hasUnusedGPU && poolIsFull && mayDrain
 }
 
 // retireSpareReplica ends a replica beyond the plan's. On owned GPUs, one stays for as long as it is in nobody's way.
@@ -176,12 +172,12 @@ func (s *Scheduler) retireSpareReplica(m *model) {
 		return
 	}
 	spare := slices.DeleteFunc(slices.Clone(m.engines), func(e *engine) bool {
-		unwanted := e.worker.surplusSince != 0 || n > m.replicas.Most && (!s.cfg.KeepWarm || e.overcrowded(s.now))
+		unwanted := e.worker.isSurplus() || n > m.replicas.Most && (!s.cfg.KeepWarm || e.overcrowded(s.now))
 		return !e.upToDate() || e.pinned() || !unwanted || s.now < e.readyAt.Add(s.cfg.WorkerIdleTimeout/2)
 	})
 	if len(spare) > 0 {
 		slices.MinFunc(spare, func(a, b *engine) int {
-			return cmp.Or(trueFirst(a.worker.surplusSince != 0, b.worker.surplusSince != 0), cmp.Compare(b.interference(), a.interference()))
+			return cmp.Or(trueFirst(a.worker.isSurplus(), b.worker.isSurplus()), cmp.Compare(b.interference(), a.interference()))
 		}).retire(because(ScaledDown, "the load needs %d of its %d replicas", max(m.replicas.Least, 1), n))
 	}
 }
@@ -195,7 +191,7 @@ func (c Config) keepsWarm(w *worker) bool {
 func isLastReplicaInUse(now work.Time) func(*engine) bool {
 	return func(e *engine) bool {
 		return e.usable() && e.model.inUse(now) && !e.model.hasEngine(func(x *engine) bool {
-			return x != e && x.Started() && x.usable() && x.worker.surplusSince == 0
+			return x != e && x.Started() && x.usable() && !x.worker.isSurplus()
 		})
 	}
 }

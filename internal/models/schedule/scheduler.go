@@ -90,8 +90,7 @@ func (s *Scheduler) Step(now work.Time, ev Event) []Command {
 		s.rememberSamples()
 	case WorkerPreempted:
 		if w := s.worker(ev.Worker); w != nil {
-			w.exitDeadline = max(ev.Deadline, 1) // At least 1, since 0 means that it is not preempted.
-			w.exitReason = because(Reclaimed, "its worker, task %d, was preempted or cancelled", w.ID)
+			s.preempt(w, ev.Deadline)
 		}
 	case WorkerExited:
 		s.removeWorker(ev)

@@ -88,7 +88,7 @@ func (s *planner) updateTarget(p *pool) {
 	d.Unused = s.describeUnused(d)
 	kept := slices.Clone(d.present)
 	for i, c := range d.classes {
-		kept[i] -= count(c.workers, func(w *worker) bool { return w.schedulable() && w.surplusSince != 0 })
+		kept[i] -= count(c.workers, (*worker).isSurplus)
 	}
 	target := layout.Plan(d.Input, d.present, kept)
 	p.present, p.hasPinned = target.Present, slices.ContainsFunc(d.models, func(m *model) bool { return m.Pinned })

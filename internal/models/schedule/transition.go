@@ -142,12 +142,12 @@ func (s *Scheduler) stop(e *engine, why Reason) {
 func (s *Scheduler) stopRetired() {
 	for _, w := range s.workers {
 		for _, e := range w.engines {
-			startsOnLeavingWorker := !e.Started() && !w.schedulable() && !w.released
+			startsOnLeavingWorker := !e.Started() && (w.exit.phase == draining || w.exit.phase == preempted)
 			// An engine of the current revision need not stand by, since it could be started again.
 			m := e.model.current
 			standsBy := m.standby() == e && e.model != m && s.accepts(w, m)
 			if (e.retired() && !standsBy || startsOnLeavingWorker) && e.idle() {
-				s.stop(e, cmp.Or(e.retirement, w.exitReason))
+				s.stop(e, cmp.Or(e.retirement, w.exit.reason))
 			}
 		}
 	}

@@ -9,7 +9,7 @@ import (
 )
 
 // worker is a task that holds GPUs and runs engines (inference servers such as vLLM) on them. Interchangeable workers
-// form a class, which is autoscaled as a unit.
+// form a class, whose size package capacity decides.
 //
 // Its host memory is accounted at two levels. w.hostMemory is the ledger of the workers under one memory limit, such as
 // a pod's. w.hostMemory.machine is the ledger of all workers on the physical machine, whose name is w.Host.
@@ -27,13 +27,9 @@ type worker struct {
 	clocksAdvancedAt                  work.Time // see advanceBusySeconds
 	startProgressAt                   work.Time // when a start here was last known to make progress
 
-	exitDeadline   work.Time // when it must exit after a preemption; 0 if it is not preempted
-	surplusSince   work.Time // when the autoscaler chose it for scale-down; 0 if it has not
-	draining       bool      // it is released once its requests have finished
-	evacuating     bool      // it is cordoned, and its models have another worker to go to
-	released       bool
-	exitReason     Reason // why it was last chosen to leave
-	releaseIfEmpty bool   // an engine here was unloaded, so the worker is released if that was its last
+	exit           exit
+	evacuating     bool // it is cordoned, and its models have another worker to go to; set by each cycle
+	releaseIfEmpty bool // an engine here was unloaded, so the worker is released if that was its last
 
 	scratch       []layout.Occupant // see describeAll
 	sortKey       float64           // see workersByLoad
@@ -43,9 +39,6 @@ type worker struct {
 func (w *worker) hasEngine(match func(*engine) bool) bool {
 	return slices.ContainsFunc(w.engines, match)
 }
-
-// schedulable reports whether a worker may be given new requests and engines.
-func (w *worker) schedulable() bool { return w.exitDeadline == 0 && !w.draining && !w.released }
 
 func (w *worker) allGPUs() slot { return slot{w, 0, len(w.devices)} }
 
@@ -148,9 +141,10 @@ func (s *Scheduler) removeWorker(ev WorkerExited) {
 		return
 	}
 	for _, e := range slices.Clone(w.engines) {
-		s.removeEngine(e, cmp.Or(e.retirement, w.exitReason, because(Failed, "%s", cmp.Or(ev.Failure, "its worker ended"))))
+		s.removeEngine(e, cmp.Or(e.retirement, w.exit.reason, because(Failed, "%s", cmp.Or(ev.Failure, "its worker ended"))))
 	}
-	w.released, w.class.pool.stale = true, true
+	w.leave(s.now, released, Reason{})
+	w.class.pool.stale = true
 	s.workers = without(s.workers, w)
 	if s.nextRollout >= s.now { // Its GPUs may come back as room for a successor.
 		s.nextRollout = s.now.Add(2 * blockedGrace)
@@ -162,13 +156,6 @@ func (s *Scheduler) removeWorker(ev WorkerExited) {
 		if c.ownsOrBorrows(w) && !s.isActive(c) {
 			c.forgoReplacement() // A worker that is lost while idle is not replaced until a request comes.
 		}
-	}
-}
-
-func (s *Scheduler) release(w *worker) {
-	if !w.released {
-		w.released = true
-		s.emit(ReleaseWorker{w.ID})
 	}
 }
 
