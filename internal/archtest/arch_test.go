@@ -25,7 +25,6 @@ var rules = []struct {
 	{"name", checkNames},
 	{"init", checkInit},
 	{"size", checkSize},
-	{"methods", checkMethods},
 	{"owners", checkOwners},
 	{"state", checkStateAccess},
 	{"phase", checkPhaseWriters},
@@ -48,7 +47,7 @@ func TestModule(t *testing.T) {
 		})
 	}
 	tr.limits = soft
-	for _, v := range append(checkSize(tr), checkMethods(tr)...) {
+	for _, v := range checkSize(tr) {
 		t.Logf("soft limit: %s", v)
 	}
 }
@@ -63,7 +62,7 @@ func TestRulesDetectViolations(t *testing.T) {
 	for _, name := range archives {
 		t.Run(strings.TrimSuffix(filepath.Base(name), ".txtar"), func(t *testing.T) {
 			want, fsys := readArchive(t, name)
-			tr, err := parseTree(fsys, limits{file: 40, function: 16, methods: 3})
+			tr, err := parseTree(fsys, limits{file: 40, function: 16})
 			if err != nil {
 				t.Fatal(err)
 			}

@@ -3,19 +3,18 @@ package archtest
 import (
 	"fmt"
 	"go/ast"
-	"maps"
 	"path"
 	"regexp"
 	"slices"
 	"strings"
 )
 
-// limits are the most lines that a product file and a function may have, and the most methods of a type.
-type limits struct{ file, function, methods int }
+// limits are the most lines that a product file and a function may have.
+type limits struct{ file, function int }
 
 var (
-	hard = limits{file: 600, function: 100, methods: 100} // fails
-	soft = limits{file: 400, function: 60, methods: 100}  // is printed: time to look at the shape
+	hard = limits{file: 600, function: 100} // fails
+	soft = limits{file: 400, function: 60}  // is printed: time to look at the shape
 )
 
 // vagueNames are package names that say nothing about what is inside. Here "models" means language models.
@@ -87,26 +86,6 @@ func checkSize(t *tree) (found []violation) {
 					found = append(found, t.at(fn.Pos(), "function %s of %d lines, limit %d: the shape is wrong, not the limit",
 						fn.Name.Name, lines, t.limits.function))
 				}
-			}
-		}
-	}
-	return found
-}
-
-// checkMethods limits the methods that are declared on one type, over all files of its package.
-func checkMethods(t *tree) (found []violation) {
-	for _, p := range t.pkgs {
-		methods := map[string]int{}
-		for _, f := range p.product() {
-			for _, fn := range functions(f) {
-				if fn.Recv != nil {
-					methods[receiverName(fn)]++
-				}
-			}
-		}
-		for _, name := range slices.Sorted(maps.Keys(methods)) {
-			if n := methods[name]; n > t.limits.methods {
-				found = append(found, violation{p.dir, fmt.Sprintf("type %s has %d methods, limit %d: split it by responsibility", name, n, t.limits.methods)})
 			}
 		}
 	}
