@@ -12,12 +12,12 @@ import (
 )
 
 // Background starts are engine starts that no request waits for: prewarming a cold model, adding a replica, and
-// replacing an engine by one on other GPUs or with another KV cache size. They use only spare memory, so they never
+// replacing an engine by one on other GPUs or with another KV cache size. They use only unused memory, so they never
 // stop another model's engine.
 //
 // A start that is in the way of a request can be suspended and resumed later.
 
-// startInBackground plans at most one background start for each GPU, and advances the planned starts. It plans anew every
+// startInBackground chooses at most one background start for each GPU, and advances the pending ones. It chooses anew every
 // backgroundInterval.
 func (s *Scheduler) startInBackground() {
 	if s.now >= s.lastBackgroundRound.Add(backgroundInterval) {
@@ -25,7 +25,7 @@ func (s *Scheduler) startInBackground() {
 		s.pendingStarts = nil
 		s.estimateLoads()
 		s.allotCopies(s.now, s.sortedModels)
-		s.planBackground()
+		s.chooseBackgroundStarts()
 	}
 	if s.resizesDue && s.dueOrSetTimer(s.lastBackgroundRound.Add(s.cycleInterval())) { // On a cluster, this is a step of its own.
 		s.resizesDue = false
@@ -34,7 +34,7 @@ func (s *Scheduler) startInBackground() {
 	for _, w := range s.workers {
 		s.dueOrSetTimer(s.lastBackgroundRound.Add(backgroundInterval)) // Schedule the next round if any worker exists.
 		if len(s.pendingStarts) == 0 && s.prewarmsEarly(w) {
-			s.planBackground()
+			s.chooseBackgroundStarts()
 			if len(s.pendingStarts) == 0 {
 				w.prewarmDoneAt = w.mayPrewarmAt() // Nothing is left to prewarm, so prewarmsEarly is false until w is used again.
 			}
@@ -68,12 +68,12 @@ type candidate struct {
 	gain float64
 }
 
-// planBackground resumes suspended starts, and then plans the most useful new ones that do not affect each other.
-func (s *Scheduler) planBackground() {
+// chooseBackgroundStarts resumes suspended starts, and then chooses the most useful new ones that do not affect each other.
+func (s *Scheduler) chooseBackgroundStarts() {
 	var all []candidate
 	for _, m := range s.backgroundModels() {
 		i := slices.IndexFunc(m.engines, func(e *engine) bool { return !e.Started() })
-		s.retireSpareReplica(m)
+		s.retireExtraReplica(m)
 		if i < 0 || m.wantsReplica() && m.engines[i].startProgressing() {
 			all = append(all, s.candidates(m)...)
 			continue
@@ -96,7 +96,7 @@ func (s *Scheduler) planBackground() {
 		}
 		old := c.replaces()
 		e := s.newEngine(c.slot, c.model, old)
-		switch fits := s.fitsInSpareMemory(e); {
+		switch fits := s.fitsInUnusedMemory(e); {
 		case fits && old == nil:
 			s.pendingStarts = append(s.pendingStarts, e)
 		case fits:
@@ -143,11 +143,7 @@ func (s *Scheduler) candidates(m *model) (all []candidate) {
 	if pending, _ := s.Rollout(m.Name); pending || m.brokenUntil > s.now {
 		return nil
 	}
-	skipPrewarm := existing == nil && (s.cfg.NoPrewarm ||
-		m.outstandingRequests > 0 || // Its requests start an engine anyway.
-		m.unloaded || m.TTL > 0 || // It is meant to be cold while unused.
-		recent < minPopularRequests && s.familyIsWarm(m)) // It can load its weights into another model's engine.
-	if skipPrewarm {
+	if existing == nil && !s.mayPrewarmModel(m) {
 		return nil
 	}
 
@@ -178,6 +174,16 @@ func (s *Scheduler) candidates(m *model) (all []candidate) {
 	return all
 }
 
+// mayPrewarmModel reports whether a cold model should get an engine before it has a request.
+func (s *planner) mayPrewarmModel(m *model) bool {
+	meantToBeCold := s.cfg.NoPrewarm || m.unloaded || m.TTL > 0
+	if meantToBeCold || m.outstandingRequests > 0 { // Its requests start an engine anyway.
+		return false
+	}
+	canBorrowEngine := m.Recent(s.now) < minPopularRequests && s.familyIsWarm(m)
+	return !canBorrowEngine
+}
+
 // wantsReplica reports whether a model that runs has fewer replicas than the plan gives it.
 func (m *model) wantsReplica() bool {
 	n := count(m.engines, (*engine).usable)
@@ -198,9 +204,9 @@ func (s *workerSet) familyIsWarm(m *model) bool {
 	return false
 }
 
-// fitsInSpareMemory reports whether a new engine fits in GPU and host memory without another engine being stopped. Others
+// fitsInUnusedMemory reports whether a new engine fits in GPU and host memory without another engine being stopped. Others
 // may have to sleep, except the busy ones: those that are pinned or needed more than half of the time.
-func (s *Scheduler) fitsInSpareMemory(e *engine) bool {
+func (s *Scheduler) fitsInUnusedMemory(e *engine) bool {
 	w, m := e.worker, e.model
 	if fits := e.awakeFootprint() <= e.freeMiB(); !m.Memory.CanSleep && !w.Fake { // It cannot sleep, so it must fit while awake.
 		return fits && e.startHostMiB() <= w.hostMemory.freeMiBIfAllAsleep()
@@ -242,6 +248,18 @@ func (s *Scheduler) fitsInSpareMemory(e *engine) bool {
 	return e.sleepHostMiB() <= w.hostMemory.freeMiBIfAllAsleep()
 }
 
+// isStillWanted reports whether a background start that has not begun still has its place and its purpose.
+func (s *Scheduler) isStillWanted(e *engine) bool {
+	m, old := e.model, e.replaces()
+	switch {
+	case m.runsOn(e.slot, old) || !s.accepts(e.worker, m):
+		return false
+	case old == nil:
+		return count(m.engines, (*engine).usable) < m.MaxReplicas
+	}
+	return old.usable() && old.model.current == m // Otherwise it is leaving, or serves another model.
+}
+
 // advanceBackground puts idle engines to sleep to free memory for a planned engine, and starts it once it fits. It
 // reports whether the start is still pending.
 func (s *Scheduler) advanceBackground(e *engine) bool {
@@ -251,15 +269,12 @@ func (s *Scheduler) advanceBackground(e *engine) bool {
 	if e.contended() || m.unloaded || !e.worker.schedulable() || !isNew && e.Desired() != Asleep {
 		return false
 	}
-	obsolete := isNew && (m.runsOn(e.slot, old) || !s.accepts(e.worker, m) ||
-		old == nil && count(m.engines, (*engine).usable) >= m.MaxReplicas || // The model has all its replicas by now.
-		old != nil && (!old.usable() || old.model.current != m)) // The engine to replace is leaving, or serves another model.
-	if obsolete {
+	if isNew && !s.isStillWanted(e) {
 		return false
 	}
 
 	d := waitingModel{model: m, due: s.now.Add(time.Hour), background: true}
-	p := s.planFor(d, e, isNew)
+	p := s.wakeupFor(d, e, isNew)
 	if p == nil || slices.ContainsFunc(p.victims, func(v victim) bool { return v.mustStop }) {
 		return false
 	}

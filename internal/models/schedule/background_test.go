@@ -45,6 +45,6 @@ func TestSpareMemory(t *testing.T) {
 		{"b gpu=30 sleeps", "30", true}, // Both stay awake.
 	} {
 		w := playing(t, "a sleeps;"+c.model, "worker 1 awake=a ram="+c.ram)
-		unittest.Equal(t, fmt.Sprint(c), w.s.fitsInSpareMemory(w.s.newEngine(w.s.worker(1).allGPUs(), w.s.models["b"], nil)), c.want)
+		unittest.Equal(t, fmt.Sprint(c), w.s.fitsInUnusedMemory(w.s.newEngine(w.s.worker(1).allGPUs(), w.s.models["b"], nil)), c.want)
 	}
 }

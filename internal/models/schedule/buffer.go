@@ -32,9 +32,9 @@ func (s *Scheduler) updateAllBuffering() {
 	}
 }
 
-// mayBePaused reports whether the engine can be paused, and a waiting model plans a pause on one of its GPUs.
+// mayBePaused reports whether the engine can be paused, and a waiting model is going to pause an engine on one of its GPUs.
 func (e *engine) mayBePaused() bool {
-	return e.CanSleepMidRequest && slices.ContainsFunc(e.devices(), func(d *device) bool { return d.pausePlanned })
+	return e.CanSleepMidRequest && slices.ContainsFunc(e.devices(), func(d *device) bool { return d.pauseExpected })
 }
 
 func (s *Scheduler) updateBuffering(r *request) {

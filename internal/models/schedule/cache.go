@@ -69,7 +69,9 @@ func (s *planner) newEngine(gpus slot, m *model, replaces *engine) *engine {
 	// Sleeping discards the KV cache on the GPU, and conversations may not fit in it. Offload it to host memory then, but
 	// only if at least half of the needed cache fits there.
 	totalKVMiB := max(neededKVMiB, memory.TokensMiB(spareRequests*cost.TypicalRequestTokens)) * int64(e.gpuCount)
-	if (swaps || m.needsHostCache || m.historyTokens > e.kvTokens()) && m.Memory.CanOffloadKV && !gpus.worker.Fake && spareHostMiB >= totalKVMiB/2 {
+	losesHistories := swaps || m.needsHostCache || m.historyTokens > e.kvTokens()
+	canOffload := m.Memory.CanOffloadKV && !gpus.worker.Fake
+	if losesHistories && canOffload && spareHostMiB >= totalKVMiB/2 {
 		e.offloadMiB = min(spareHostMiB, hostCacheFactor*totalKVMiB)
 	}
 	return e

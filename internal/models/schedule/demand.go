@@ -47,8 +47,9 @@ func (s *planner) Demands(pool string) (all []Demand) {
 
 // refuseStarved rejects the requests that have no GPU in sight, unless their model has a wait timeout.
 func (s *Scheduler) refuseStarved(m *model) {
-	if len(m.queue) > 0 && m.class.starved && m.QueueTimeout == 0 && m.standby() == nil && len(m.engines) == 0 &&
-		!slices.ContainsFunc(s.workers, func(w *worker) bool { return w.canRun(m) }) {
+	isStarved := len(m.queue) > 0 && m.class.starved && m.QueueTimeout == 0
+	hasNoEngine := m.standby() == nil && len(m.engines) == 0
+	if isStarved && hasNoEngine && !slices.ContainsFunc(s.workers, func(w *worker) bool { return w.canRun(m) }) {
 		why := work.CodeQueueFull.Reasonf("model %s has no GPU, because tasks that cannot be preempted for it hold them: "+
 			"try again later, or ask an admin to guarantee GPUs to models (gpupool quota set models --guarantee N)", m.Name)
 		for _, r := range slices.Clone(m.queue) {

@@ -57,8 +57,8 @@ type engine struct {
 
 	bufferingSince work.Time // since when the gateway buffers its streams for a pause; 0 if it does not
 
-	// Set by each cycle's plan.
-	neededByWaitingModel bool // the plan for a waiting model depends on this engine or its memory
+	// Set by each cycle.
+	neededByWaitingModel bool // the wakeup for a waiting model depends on this engine or its memory
 	draining             bool // it takes no new requests until that model is served
 }
 
@@ -86,7 +86,11 @@ func (e *engine) busy() bool {
 
 // neededAwake reports whether the engine must be awake, for its own requests or because its model has a queue or is pinned.
 func (e *engine) neededAwake() bool {
-	return !e.idle() || e.replaces() == nil && !e.retired() && (len(e.model.queue) > 0 || e.pinned() || e.model.standby() != nil)
+	if !e.idle() {
+		return true
+	}
+	takesRequests := e.replaces() == nil && !e.retired()
+	return takesRequests && (len(e.model.queue) > 0 || e.pinned() || e.model.standby() != nil)
 }
 
 // deadline is the earliest time at which a request in flight needs the engine awake. The engine must not be idle.

@@ -11,7 +11,7 @@ func (m *model) unloads(e *engine) bool {
 }
 
 // addRivals makes victims of the engines that the waiting model unloads. It reports false if one cannot leave now.
-func (s *victimSelector) addRivals(waiting waitingModel, p *plan) bool {
+func (s *victimSelector) addRivals(waiting waitingModel, p *wakeup) bool {
 	m := waiting.model
 	if len(m.Unloads) == 0 && !waiting.background {
 		return true

@@ -50,7 +50,7 @@ func (e *engine) tried() RevisionTried {
 	return RevisionTried{Model: e.model.Name, Launch: e.model.Launch, Unproven: e.unproven}
 }
 
-// apply reports whether the scheduler must plan again.
+// apply reports whether the scheduler needs a cycle.
 func (ev InferenceEnded) apply(s *Scheduler) bool {
 	e := s.engine(ev.Worker, ev.EngineName)
 	if e == nil || !e.Started() || !e.usable() {

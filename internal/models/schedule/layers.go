@@ -71,11 +71,14 @@ const freeGPUWait = 5 * time.Second
 
 // awaitsFreeGPU asks for another worker before a start stops an engine that cannot sleep. It reports true until the pool
 // has answered.
-func (s *Scheduler) awaitsFreeGPU(d waitingModel, p *plan) bool {
+func (s *Scheduler) awaitsFreeGPU(d waitingModel, p *wakeup) bool {
 	m, c := d.model, d.model.class
 	stops := slices.ContainsFunc(p.victims, func(v victim) bool { return v.mustStop && v.usable() && !m.unloads(v.engine) })
-	if !stops || !m.Memory.SplitsLayers || m.Memory.NoOtherGPUs || !s.cfg.KeepWarm || c.awaitingGPUsSince != 0 || d.extraReplica ||
-		len(m.queue) == 0 || m.reservedSlot.worker != nil || s.dueOrSetTimer(m.queue[0].arrived.Add(freeGPUWait)) {
+	canUseOtherGPUs := m.Memory.SplitsLayers && !m.Memory.NoOtherGPUs
+	mayHaveFreeGPU := s.cfg.KeepWarm && c.awaitingGPUsSince == 0
+	isFirstTry := !d.extraReplica && len(m.queue) > 0 && m.reservedSlot.worker == nil
+	wouldGain := stops && canUseOtherGPUs && mayHaveFreeGPU
+	if !wouldGain || !isFirstTry || s.dueOrSetTimer(m.queue[0].arrived.Add(freeGPUWait)) {
 		return false
 	}
 	c.claimSlot(s.now, capacity.WouldStop)

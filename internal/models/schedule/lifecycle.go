@@ -65,8 +65,9 @@ func (s *Scheduler) expireIdle() {
 	for _, w := range s.workers {
 		for _, e := range w.engines {
 			m := e.model
-			if m.TTL > 0 && m.outstandingRequests == 0 && !m.Pinned &&
-				e.Started() && !e.retired() && s.dueOrSetTimer(m.lastUsed.Add(m.TTL)) {
+			mayExpire := m.TTL > 0 && m.outstandingRequests == 0 && !m.Pinned
+			inService := e.Started() && !e.retired()
+			if mayExpire && inService && s.dueOrSetTimer(m.lastUsed.Add(m.TTL)) {
 				s.unload(m, because(Expired, "it was unused for its TTL of %s", m.TTL))
 			}
 		}

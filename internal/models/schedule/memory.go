@@ -16,11 +16,11 @@ type device struct {
 	requests, sloMisses load.Counter // requests that finished here, and those that missed an SLO
 	scratch             []*engine    // reused buffer for the result of engine.neighbours
 
-	// GPU memory left in this cycle's plan: right now, and once the state changes under way are complete. The memory
+	// GPU memory left in this cycle: right now, and once the state changes under way are complete. The memory
 	// for models that wait for this GPU is subtracted, which reserves it for them.
 	freeNow, freeSoon int64
 	contended         bool // a model is waiting for this GPU
-	pausePlanned      bool // a waiting model plans to pause a busy engine here
+	pauseExpected     bool // a waiting model is going to pause a busy engine here
 }
 
 // slot is the range of a worker's GPUs on which an engine runs. The engine holds the same memory on each. It is
@@ -57,7 +57,7 @@ func (sl slot) occupants() []*engine {
 	return slices.DeleteFunc(slices.Clone(sl.worker.engines), func(e *engine) bool { return !e.overlaps(sl) })
 }
 
-// freeMiB is the memory that this cycle's plan leaves on the slot's fullest GPU, now and later.
+// freeMiB is the memory that this cycle's reservations leave on the slot's fullest GPU, now and later.
 func (sl slot) freeMiB() int64 {
 	free := sl.worker.capacity()
 	for _, d := range sl.devices() {
@@ -95,11 +95,11 @@ func (w *worker) isTooFullFor(m cost.Model) bool {
 	return w.UsableGPUMiB > 0 && m.LeastMiB > w.UsableGPUMiB+w.headroomMiB() && m.LeastMiB <= cost.Usable(w.DeviceMiB)
 }
 
-// resetPlan starts a cycle's plan from the ledgers.
-func (w *worker) resetPlan() {
+// resetReservations starts a cycle's reservations from the ledgers.
+func (w *worker) resetReservations() {
 	for _, d := range w.devices {
 		d.freeNow, d.freeSoon = d.Free(w.capacity())
-		d.contended, d.pausePlanned = false, false
+		d.contended, d.pauseExpected = false, false
 		for _, e := range d.engines {
 			e.neededByWaitingModel, e.draining = false, false
 		}
@@ -143,7 +143,7 @@ func (e *engine) awakeFootprint() int64 {
 	}
 	m, room := e.model.memory(), e.availableMiB((*engine).pinnedMiB)
 	if !e.Started() && e.Desired() != Awake && e.worker.isTooFullFor(m) {
-		return m.LeastMiB // No plan finds this much, so the model waits or goes elsewhere.
+		return m.LeastMiB // No wakeup finds this much, so the model waits or goes elsewhere.
 	}
 	needed := max(m.BaseMiB()+m.UserKVMiB, int64(m.UserGPUMemoryFraction*float64(e.worker.DeviceMiB)), cost.WorkspaceMiB)
 	if !m.EngineSizesKVCache(e.kvMiB) {

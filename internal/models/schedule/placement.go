@@ -75,12 +75,7 @@ func (e *engine) interference() (sum float64) {
 		sum = tolerableInterference / 2 // It would have to download them first.
 	}
 	self := e.occupant()
-	// An engine that is only planned could not sleep if its host lacks the memory for its
-	// weights. That applies only to the model's first engine on the host.
-	tooSlowFromDisk := e.Phase() == phase.Planned && e.diskWakeTime() > 2*m.TTFT
-	hostFull := e.Phase() == phase.Planned &&
-		m.Memory.CanSleep && (tooSlowFromDisk || !e.mayRestOnDisk()) && e.worker.hostMemory.freeMiBIfAllAsleep() < m.Memory.WeightsMiB &&
-		!m.hasEngine(func(x *engine) bool { return x.worker.hostMemory == e.worker.hostMemory })
+	hostFull := e.Phase() == phase.Planned && e.hostLacksRoomToSleep()
 
 	for _, d := range e.devices() {
 		sum += layout.Interference(self, e.worker.describeAll(e.neighbours(d)), e.worker.capacity(), hostFull)
@@ -92,6 +87,15 @@ func (e *engine) interference() (sum float64) {
 	}
 	// Divide out the engine's own load, so that one threshold suits both busy and quiet models.
 	return sum / (m.DutyCycle() + m.contentionSensitivity())
+}
+
+// hostLacksRoomToSleep reports whether a new engine would need a copy of its weights that its host cannot hold. That
+// applies only to the model's first engine on the host.
+func (e *engine) hostLacksRoomToSleep() bool {
+	m, host := e.model, e.worker.hostMemory
+	needsCopy := m.Memory.CanSleep && (e.diskWakeTime() > 2*m.TTFT || !e.mayRestOnDisk())
+	return needsCopy && host.freeMiBIfAllAsleep() < m.Memory.WeightsMiB &&
+		!m.hasEngine(func(x *engine) bool { return x.worker.hostMemory == host })
 }
 
 // missesSLO reports whether more than the given share of recent requests on one of the slot's GPUs missed an SLO.

@@ -149,14 +149,7 @@ func (s *Scheduler) restartInPlace() {
 			if e.missizedRounds == 1 && e.kvStarved(s.now, maxMissRate) {
 				m.class.claimSlot(s.now, capacity.SmallCache)
 			}
-			excess := s.excessMiB(e)
-			wakeWouldStopNeighbours := e.State() == Asleep &&
-				e.idle() &&
-				e.awakeMiB > e.availableMiB(func(x *engine) int64 { return x.asleepMiB })
-				// Any excess is too much if it does harm, or if the model is not in use. Otherwise the engine must be idle,
-			// and the excess over a quarter of the GPU.
-			oversized := excess > 0 && (wakeWouldStopNeighbours || e.missesSLO(s.now, restartMissRate) || !m.inUse(s.now)) ||
-				excess > w.capacity()/4 && e.idle()
+			oversized := s.isOversized(e)
 			// Wait a few rounds for another worker, unless the restart is quick.
 			waitedEnough := e.missizedRounds > roundsBeforeRestart || m.timesOn(w).Start < m.TTFT/2
 			if waitedEnough && !e.isLastMinimumReplica() && (oversized || e.kvStarved(s.now, restartMissRate)) {
@@ -168,6 +161,20 @@ func (s *Scheduler) restartInPlace() {
 			}
 		}
 	}
+}
+
+// isOversized reports whether an engine holds so much that a smaller one is worth a restart. Any excess is too much if it
+// does harm, or if the model is not in use. Otherwise the engine must be idle, and the excess over a quarter of the GPU.
+func (s *planner) isOversized(e *engine) bool {
+	excess := s.excessMiB(e)
+	if excess <= 0 {
+		return false
+	}
+	isIdleSleeper := e.State() == Asleep && e.idle()
+	wakeStopsNeighbours := isIdleSleeper && e.awakeMiB > e.availableMiB(func(x *engine) int64 { return x.asleepMiB })
+	doesHarm := wakeStopsNeighbours || e.missesSLO(s.now, restartMissRate)
+	isVeryLarge := excess > e.worker.capacity()/4 && e.idle()
+	return doesHarm || !e.model.inUse(s.now) || isVeryLarge
 }
 
 // shrinkPinned restarts a pinned engine whose KV cache leaves one of the unplaced models no room.
@@ -219,7 +226,9 @@ func (s *Scheduler) reconsiderStarts() {
 		}
 		var worst *engine
 		for _, m := range s.active {
-			if len(m.engines) != 1 || len(m.queue) < 2 || m.class != w.class || s.now < m.replaceBackoff.until || m.standby() != nil || !s.accepts(w, m) {
+			isAwaited := len(m.engines) == 1 && len(m.queue) >= 2
+			mayMove := m.class == w.class && s.now >= m.replaceBackoff.until && m.standby() == nil
+			if !isAwaited || !mayMove || !s.accepts(w, m) {
 				continue
 			}
 			e := m.engines[0]

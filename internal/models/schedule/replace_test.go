@@ -69,7 +69,7 @@ func TestSpareReplicaLeavesACrowdedGPU(t *testing.T) {
 	w.s.cfg.KeepWarm, w.s.cfg.WorkerIdleTimeout = true, 0
 	for _, inUse := range []time.Duration{0, time.Minute} {
 		w.s.models["b"].usedUntil = w.now.Add(inUse)
-		w.s.retireSpareReplica(e.model)
+		w.s.retireExtraReplica(e.model)
 		unittest.Equal(t, fmt.Sprint("beside a model that is in use for ", inUse), e.retired(), inUse > 0)
 	}
 }

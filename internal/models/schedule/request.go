@@ -39,7 +39,7 @@ type request struct {
 	lostEngines            int // engines that ended while they had it
 }
 
-// enqueue queues a request. It reports whether the scheduler must plan again.
+// enqueue queues a request. It reports whether the scheduler needs a cycle.
 func (s *Scheduler) enqueue(ev RequestArrived) bool {
 	m, previous := s.models[ev.Model], s.requests[ev.Request]
 	if previous != nil && previous.queued {
@@ -88,7 +88,7 @@ func (s *Scheduler) enqueue(ev RequestArrived) bool {
 	}
 	r.exceedsKVCache = m.hasEngine((*engine).cacheFull)
 	s.dispatch(m)
-	// Replan if the request is still queued, has made an idle engine busy, or is a retry.
+	// Run a cycle if the request is still queued, has made an idle engine busy, or is a retry.
 	return r.engine == nil || len(r.engine.requests) == 1 || previous != nil
 }
 
@@ -159,7 +159,7 @@ func (s *Scheduler) recordTokens(ev TokensGenerated) {
 		m.canOutpaceSLO = m.canOutpaceSLO || m.RequestSeconds() > 0 && m.requiredAwakeFraction() < 0.5
 	}
 	if r.outputTokens == 0 && r.engine != nil && r.engine.neededByWaitingModel {
-		s.dueOrSetTimer(s.now + 1) // Replan: a pause of the engine may have been waiting for this token.
+		s.dueOrSetTimer(s.now + 1) // A pause of the engine may have been waiting for this token.
 	}
 	if r.outputTokens == 0 && r.engine != nil {
 		r.prefill = min(s.now.Sub(max(r.dispatchedAt, r.engine.Since())), r.model.TTFT/2)

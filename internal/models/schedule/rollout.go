@@ -111,7 +111,7 @@ func (s *Scheduler) resumeRollout(old *engine) {
 	}
 }
 
-// replaceOutdated plans a successor where it harms nobody, or else asks the pool for a GPU. If the pool has none, any
+// replaceOutdated proposes a successor where it harms nobody, or else asks the pool for a GPU. If the pool has none, any
 // spare memory will do, and failing that the engine gives way. It reports whether the rollout may go on.
 func (s *Scheduler) replaceOutdated(old *engine) bool {
 	m := old.model.current
@@ -143,7 +143,7 @@ func (s *Scheduler) replaceOutdated(old *engine) bool {
 			hasEmptySlot = hasEmptySlot || len(gpus.occupants()) == 0
 			e := s.newEngine(gpus, m, old)
 			harmless := e.awakeFootprint() <= e.freeMiB() && e.interference() < old.interference()+tolerableInterference
-			if (harmless || poolIsFull) && s.fitsInSpareMemory(e) && (best == nil || e.interference() < best.interference()) {
+			if (harmless || poolIsFull) && s.fitsInUnusedMemory(e) && (best == nil || e.interference() < best.interference()) {
 				best = e
 			}
 		}

@@ -165,8 +165,8 @@ func (w *worker) blocksItsOwnMoves(now work.Time) bool {
 	return hasUnusedGPU && poolIsFull && mayDrain
 }
 
-// retireSpareReplica ends a replica beyond the plan's. On owned GPUs, one stays for as long as it is in nobody's way.
-func (s *Scheduler) retireSpareReplica(m *model) {
+// retireExtraReplica ends a replica beyond the plan's. On owned GPUs, one stays for as long as it is in nobody's way.
+func (s *Scheduler) retireExtraReplica(m *model) {
 	n := count(m.engines, (*engine).upToDate)
 	if n <= max(m.replicas.Least, m.MinReplicas, 1) || len(m.queue) > 0 {
 		return

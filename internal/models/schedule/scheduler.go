@@ -77,7 +77,7 @@ func New(cfg Config) *Scheduler {
 // Step applies an event and returns the commands that follow. They are valid until the next Step.
 func (s *Scheduler) Step(now work.Time, ev Event) []Command {
 	s.now, s.out = max(now, s.now), s.out[:0]
-	replan := true
+	needsCycle := true
 	switch ev := ev.(type) {
 	case ModelsChanged:
 		for _, w := range ev.Workers {
@@ -120,21 +120,21 @@ func (s *Scheduler) Step(now work.Time, ev Event) []Command {
 	case EngineObserved:
 		s.observe(ev)
 	case InferenceEnded:
-		replan = ev.apply(s)
+		needsCycle = ev.apply(s)
 	case StartStalled:
 		s.setStalled(ev)
 	case EngineUsage:
-		replan = s.recordUsage(ev)
+		needsCycle = s.recordUsage(ev)
 	case RequestArrived:
-		replan = s.enqueue(ev)
+		needsCycle = s.enqueue(ev)
 	case TokensGenerated:
 		s.recordTokens(ev)
-		replan = false
+		needsCycle = false
 	case RequestFinished:
-		replan = s.finish(ev.Request)
+		needsCycle = s.finish(ev.Request)
 	case Tick: // Only the time has changed.
 	}
-	if replan && s.dueOrPostpone(s.lastCycle.Add(s.cycleInterval())) {
+	if needsCycle && s.dueOrPostpone(s.lastCycle.Add(s.cycleInterval())) {
 		s.schedule()
 	}
 	return s.out
@@ -149,48 +149,67 @@ type clock struct {
 // Next is when a Tick is wanted if nothing else happens first; 0 means never.
 func (s *clock) Next() work.Time { return s.nextTick }
 
-// schedule is the scheduling cycle. It plans from the present state alone, so no decision depends on
+// schedule is the scheduling cycle. It starts from the present state alone, so no decision depends on
 // which event led to it.
 func (s *Scheduler) schedule() {
 	s.lastCycle, s.byLoad, s.scoredSlots = s.now, nil, 0
 	s.nextTick = 0 // The steps below set it again through dueOrSetTimer.
 
-	// Handle timeouts, send queued requests to the engines that can take them, and release what is no longer needed.
+	s.catchUp()
+	s.updateTargets()
+	s.cleanUp()
+	s.wakeWaitingModels()
+	s.answerQueues()
+	s.adjustEngines()
+	for _, c := range s.classes {
+		s.scale(c)
+	}
+}
+
+// catchUp handles what has come due: timeouts, requests that an engine can take now, and TTLs.
+func (s *Scheduler) catchUp() {
 	s.timeOutStateChanges()
 	for _, m := range s.active {
 		s.dispatch(m)
 	}
 	s.expireIdle()
-	s.updateTargets()
+}
+
+// cleanUp ends the engines and the workers that have finished.
+func (s *Scheduler) cleanUp() {
 	s.stopRetired()
 	s.releaseEmptiedWorkers()
+}
 
-	// Discard the previous cycle's plan, and find GPU memory for each model that waits for an awake engine.
+// wakeWaitingModels drops the last cycle's reservations, and finds GPU memory for each model that waits for an engine.
+func (s *Scheduler) wakeWaitingModels() {
 	for _, w := range s.workers {
-		w.resetPlan()
+		w.resetReservations()
 	}
 	for _, c := range s.classes {
-		c.slotShortfall = 0
-		c.hasUnplaceableModel = false
+		c.slotShortfall, c.hasUnplaceableModel = 0, false
 	}
 	for _, d := range s.collectWaitingModels() {
 		s.serve(d)
 	}
+}
+
+// answerQueues dispatches or refuses the queued requests that need not wait any longer.
+func (s *Scheduler) answerQueues() {
 	for _, m := range slices.Backward(s.active) { // Backward, because a model may leave the list.
 		s.dispatch(m) // An engine that was draining may accept requests again.
 		s.shedLoad(m)
 		s.rejectStale(m)
 		s.refuseStarved(m)
 	}
+}
 
-	// Adjust capacity: relieve overcommitted host memory, start engines ahead of demand, and autoscale the workers.
+// adjustEngines does what no request waits for, with the memory that wakeWaitingModels has left.
+func (s *Scheduler) adjustEngines() {
 	s.relieveHostMemory()
 	s.startInBackground()
 	s.advanceDisplacement()
 	s.updateAllBuffering()
-	for _, c := range s.classes {
-		s.scale(c)
-	}
 }
 
 func (s *Scheduler) emit(c Command) { s.out = append(s.out, c) }

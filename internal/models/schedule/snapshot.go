@@ -42,7 +42,7 @@ type Entry struct {
 
 // Ledgers returns the ledgers of all workers. It changes nothing.
 func (s *Scheduler) Ledgers() (all []Ledger) {
-	defer func(next work.Time) { s.nextTick = next }(s.nextTick) // Undo the ticks that planFor requests.
+	defer func(next work.Time) { s.nextTick = next }(s.nextTick) // Undo the ticks that wakeupFor requests.
 	for _, w := range s.workers {
 		l := Ledger{Worker: w.ID, CapacityMiB: w.UsableGPUMiB, HostCapacityMiB: w.hostMemory.capacityMiB}
 		free, _ := w.hostMemory.Free(0)
@@ -72,8 +72,8 @@ func (s *Scheduler) Ledgers() (all []Ledger) {
 				x.GPUMiB = e.gpu.MiB()
 			}
 			if e.Desired() == Asleep {
-				// Plan a wake for an imaginary request, without executing it.
-				p := s.planFor(waitingModel{model: e.model.current, due: s.now.Add(e.model.TTFT)}, e, false /* isNew */)
+				// Work out a wakeup for an imaginary request, without executing it.
+				p := s.wakeupFor(waitingModel{model: e.model.current, due: s.now.Add(e.model.TTFT)}, e, false /* isNew */)
 				if p != nil {
 					x.Switch = p.readyAt().Sub(s.now)
 					for _, v := range p.victims {

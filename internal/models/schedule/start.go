@@ -21,7 +21,7 @@ func (e *engine) startProgressing() bool { return e.Phase() == phase.Starting &&
 
 // clashesWithStart reports whether a planned start must let another on its GPUs end first. An engine that is given a
 // fraction of the GPU sizes its KV cache by how free memory falls during its start, and fails if others change that.
-func (p *plan) clashesWithStart() bool {
+func (p *wakeup) clashesWithStart() bool {
 	e := p.engine
 	return !e.Started() && !e.worker.Fake && slices.ContainsFunc(e.occupants(), func(x *engine) bool {
 		return x.startProgressing() && !p.displaces(x) && x.model.Memory.UserGPUMemoryFraction+e.model.Memory.UserGPUMemoryFraction > 0
@@ -73,10 +73,10 @@ func (s *victimSelector) mayAbandon(e *engine) bool {
 	return e.stalled && e.Desired() == Awake && s.dueOrSetTimer(e.Since().Add(allowed-e.startElapsed))
 }
 
-// startsWillFree reports whether a plan can get the GPU memory that it lacks by waiting for other engines to finish
+// startsWillFree reports whether a wakeup can get the GPU memory that it lacks by waiting for other engines to finish
 // starting. A start counts only if requests wait for it and it should end soon. Waiting is then better than stopping
 // sleeping engines, which would need a cold start later.
-func (s *victimSelector) startsWillFree(gpu *device, p *plan, shortfallMiB int64, victims []victim) bool {
+func (s *victimSelector) startsWillFree(gpu *device, p *wakeup, shortfallMiB int64, victims []victim) bool {
 	// Subtract what the victims that have completed their start can free.
 	for _, v := range victims {
 		if v.Started() {

@@ -44,7 +44,7 @@ const (
 	minBacklogWindow    = 32          // An engine that batches at all runs about this many requests.
 )
 
-// Plans and time slices.
+// Wakeups and time slices.
 const (
 	interferenceCost  = 5                      // Interference lasts, so each unit counts as this many starts.
 	maxFirstBatch     = 256                    // vLLM runs so many requests at once.
@@ -56,7 +56,7 @@ const (
 	amortizedSwitches = 20                     // After this many switch times awake, a pause costs only 5 %.
 	tokensPerStep     = 100                    // About 400 tokens are prefilled per decode step, so prefill takes a quarter of the slice.
 	ampleBuffer       = 5 * time.Second        // Buffers of this length hide a typical request of another model, and both switches.
-	latePenalty       = 10 * time.Second       // A late demand yields this long to those that can still meet their SLOs, but no longer.
+	latePenalty       = 10 * time.Second       // A late model yields this long to those that can still meet their SLOs, but no longer.
 	maxColdWait       = 8 * time.Minute        // OpenAI's clients give up after ten.
 	slowStartTime     = 90 * time.Second       // Most starts end sooner, so only a slower one is interrupted by another start.
 )

@@ -13,7 +13,7 @@ import (
 // engine.
 //
 // Models that compete for a GPU are swapped. A busy engine is guaranteed a time slice, after which its requests are
-// paused or, if that is not possible, drained. An engine is never a victim if a plan of this scheduling cycle already
+// paused or, if that is not possible, drained. An engine is never a victim if a wakeup of this scheduling cycle already
 // counts on it or its memory (neededByWaitingModel).
 type victim struct {
 	*engine
@@ -31,12 +31,12 @@ type victim struct {
 	delayCost    time.Duration // expected delay to its own requests
 }
 
-// victimSelector is the policy that chooses victims. It sees only the time and a plan's GPUs, and cannot give commands.
+// victimSelector is the policy that chooses victims. It sees only the time and a wakeup's GPUs, and cannot give commands.
 type victimSelector struct{ *clock }
 
-// chooseVictims adds to a plan the engines that must give up memory for it, GPU by GPU. It reports whether enough
-// can be freed. A plan is one way to get an awake engine (p.engine) for the waiting model.
-func (s *victimSelector) chooseVictims(waiting waitingModel, p *plan) bool {
+// chooseVictims adds to a wakeup the engines that must give up memory for it, GPU by GPU. It reports whether enough
+// can be freed. A wakeup is one way to get an awake engine (p.engine) for the waiting model.
+func (s *victimSelector) chooseVictims(waiting waitingModel, p *wakeup) bool {
 	var longest time.Duration // Eviction times add up on one GPU, and the slowest GPU decides.
 	for _, gpu := range p.engine.devices() {
 		shortfallMiB := p.needMiB - gpu.freeSoon
@@ -77,7 +77,7 @@ func (s *victimSelector) chooseVictims(waiting waitingModel, p *plan) bool {
 //  1. It spares a starting engine if requests wait for it, or if it is to replace another engine.
 //  2. It includes those starting engines if the other victims free too little memory, or free it too late.
 //  3. If that is still too little, it stops engines that could otherwise sleep.
-func (s *victimSelector) victimsOn(gpu *device, waiting waitingModel, p *plan, shortfallMiB int64) []victim {
+func (s *victimSelector) victimsOn(gpu *device, waiting waitingModel, p *wakeup, shortfallMiB int64) []victim {
 	var candidates, startingEngines []victim
 	for _, e := range gpu.engines {
 		switch v, ok := s.asVictim(e, waiting, p); {
@@ -105,7 +105,7 @@ func (s *victimSelector) victimsOn(gpu *device, waiting waitingModel, p *plan, s
 	return chosen
 }
 
-func (p *plan) displaces(e *engine) bool {
+func (p *wakeup) displaces(e *engine) bool {
 	return slices.ContainsFunc(p.victims, func(v victim) bool { return v.engine == e })
 }
 
@@ -137,7 +137,7 @@ func cheapest(all []victim, shortfallMiB int64) []victim {
 // escalateToStops is for when putting all candidates to sleep frees too little, because sleeping engines keep some GPU
 // memory. It also marks the least requested engines to be stopped, and returns the victims, or nil if even that is not
 // enough.
-func (s *victimSelector) escalateToStops(gpu *device, candidates []victim, p *plan, shortfallMiB int64) []victim {
+func (s *victimSelector) escalateToStops(gpu *device, candidates []victim, p *wakeup, shortfallMiB int64) []victim {
 	for _, v := range candidates {
 		shortfallMiB -= v.freesMiB
 	}
@@ -191,7 +191,7 @@ func (s *victimSelector) escalateToStops(gpu *device, candidates []victim, p *pl
 //
 // A model's dutyCycle is the share of the time for which it must be awake, and its TTFT is its SLO for the first token.
 // A retired engine takes no new requests, and stops when it has none.
-func (s *victimSelector) asVictim(e *engine, waiting waitingModel, p *plan) (victim, bool) {
+func (s *victimSelector) asVictim(e *engine, waiting waitingModel, p *wakeup) (victim, bool) {
 	// A pinned (always awake) model is displaced only to resume paused requests, which cannot move to another worker.
 	protected := e.pinned() && !e.retired() && waiting.pausedEngine == nil
 	if e == p.engine || e.Desired() != Awake || e.neededByWaitingModel || protected {
@@ -222,10 +222,10 @@ func (s *victimSelector) asVictim(e *engine, waiting waitingModel, p *plan) (vic
 	v.delayCost = time.Duration(e.model.DutyCycle() * float64(v.evictionTime+resumeTime))
 
 	// Decide whether its requests must finish first, and when its time slice ends.
-	v.mustDrain = v.mustStop || toDisk || !e.CanSleepMidRequest ||
-		waiting.model.Pinned || // A pinned model keeps the memory, so the pause would have no natural end.
-		e.model.current == waiting.model ||
-		e.pinned() && waiting.pausedEngine == nil
+	losesRequests := v.mustStop || toDisk || !e.CanSleepMidRequest
+	pauseWouldNotEnd := waiting.model.Pinned || e.model.current == waiting.model // The waiting model keeps the memory.
+	wasPinned := e.pinned() && waiting.pausedEngine == nil
+	v.mustDrain = losesRequests || pauseWouldNotEnd || wasPinned
 	switchTime := min(v.evictionTime, times.Sleep) + min(p.duration, waiting.model.TTFT/2)
 	if p.isNew && !v.mustDrain && p.duration < waiting.model.TTFT/2 {
 		switchTime = times.Sleep + times.Wake // The start is unavoidable, so count only the pause.
@@ -259,7 +259,7 @@ func (s *victimSelector) asVictim(e *engine, waiting waitingModel, p *plan) (vic
 
 // startingEngineAsVictim is asVictim for an engine that is starting. The start is suspended where the worker
 // can do that, and continues later. Otherwise it is abandoned.
-func (s *victimSelector) startingEngineAsVictim(e *engine, waiting waitingModel, p *plan) (victim, bool) {
+func (s *victimSelector) startingEngineAsVictim(e *engine, waiting waitingModel, p *wakeup) (victim, bool) {
 	w := e.worker
 	v := victim{engine: e, freesMiB: e.gpu.MiB() - e.suspendedStartMiB, availableAt: s.now, delayCost: typicalRequestTime}
 	// A suspended start keeps the GPU memory that it has allocated. If that cannot be measured, it must stop instead.

@@ -13,7 +13,7 @@ func TestEvictionCostFollowsWhereTheWeightsGo(t *testing.T) {
 	e := w.s.engine(1, "a")
 	e.model.times.FirstSleep = 6 * time.Second
 	asVictim := func() victim {
-		v, _ := w.s.asVictim(e, w.demandOf("b"), &plan{engine: w.s.engine(1, "b")})
+		v, _ := w.s.asVictim(e, w.demandOf("b"), &wakeup{engine: w.s.engine(1, "b")})
 		return v
 	}
 	unittest.Equal(t, "a first sleep", asVictim().evictionTime, 6*time.Second)
@@ -29,7 +29,7 @@ func TestStartThatRequestsWaitForIsLeftToFinish(t *testing.T) {
 	for _, a := range []string{"a gpu=60", "a gpu=60 external"} {
 		w := playing(t, a+"; b gpu=60", "worker 1 fake; ask a 1")
 		d := w.demandOf("b")
-		v, _ := w.s.asVictim(w.s.engine(1, "a"), d, &plan{engine: w.s.newEngine(w.s.worker(1).allGPUs(), d.model, nil), duration: time.Minute})
+		v, _ := w.s.asVictim(w.s.engine(1, "a"), d, &wakeup{engine: w.s.newEngine(w.s.worker(1).allGPUs(), d.model, nil), duration: time.Minute})
 		if wait := v.availableAt.Sub(w.now); wait < time.Minute {
 			t.Errorf("%s is preempted by another start after %s", a, wait)
 		}

@@ -170,6 +170,7 @@ func (s *workerSet) engine(id WorkerID, name string) *engine {
 // canRun reports whether the worker is of the model's class or of a fallback class, and is not restricted to other
 // models.
 func (w *worker) canRun(m *model) bool {
-	return !w.evacuating && (w.class == m.class || slices.Contains(m.FallbackClasses, w.Class) || slices.Contains(w.AlsoClasses, m.class.Name)) &&
-		(w.OnlyModels == nil || slices.Contains(w.OnlyModels, m.Name))
+	suitsClass := w.class == m.class || slices.Contains(m.FallbackClasses, w.Class) || slices.Contains(w.AlsoClasses, m.class.Name)
+	admitsModel := w.OnlyModels == nil || slices.Contains(w.OnlyModels, m.Name)
+	return !w.evacuating && suitsClass && admitsModel
 }

@@ -11,16 +11,16 @@ import (
 )
 
 // Each scheduling cycle lists the models that wait for an engine (collectWaitingModels). For each in turn, it compares waking
-// an engine, starting one, and loading the weights into another model's engine (bestPlan). It then reserves the GPU
-// memory, and puts the engines in the way (the victims) to sleep or stops them (execute). Plans are not stored: the
+// an engine, starting one, and loading the weights into another model's engine (bestWakeup). It then reserves the GPU
+// memory, and puts the engines in the way (the victims) to sleep or stops them (execute). Wakeups are not stored: the
 // next cycle computes them again.
 //
-// A class's slotShortfall tells the autoscaler how many more slots are needed.
+// A class's slotShortfall is the slots that its waiting models lack, from which scale may make a claim.
 //
 // In conditions, s.dueOrSetTimer(t) reports whether t has come. If not, it also schedules a cycle for t.
 
-// waitingModel is a model that needs an engine to become awake. Each such need is called a demand. A model can have
-// several at once, because each of its engines with paused requests must wake.
+// waitingModel is a model that needs an engine to become awake. A model can wait several times at once, because each of
+// its engines with paused requests must wake.
 type waitingModel struct {
 	model        *model
 	pausedEngine *engine   // the engine whose paused requests wait; nil if any engine will do
@@ -34,7 +34,7 @@ type waitingModel struct {
 // wantsFirstToken reports whether a queued request waits, and not only paused ones.
 func (m waitingModel) wantsFirstToken() bool { return m.pausedEngine == nil || len(m.model.queue) > 0 }
 
-// collectWaitingModels lists the demands, earliest deadline first. Those for which engines were already
+// collectWaitingModels lists the waiting models, earliest deadline first. Those for which engines were already
 // displaced go before the others, so that a victim cannot take its own memory back.
 func (s *Scheduler) collectWaitingModels() []waitingModel {
 	all := s.waitingModels[:0]
@@ -91,8 +91,8 @@ func (m *model) missingReplicas() float64 {
 	return float64(min(len(m.queue)/m.engines[0].firstBatch()-count(m.engines, (*engine).startProgressing), m.MaxReplicas-len(m.engines)))
 }
 
-// rank is a demand's sort key: its deadline, with two exceptions. A demand that is already late is pushed back by
-// latePenalty, or each late demand would make the next one late too. Late cold models are ordered by the total
+// rank is a waiting model's sort key: its deadline, with two exceptions. One that is already late is pushed back by
+// latePenalty, or each late one would make the next one late too. Late cold models are ordered by the total
 // waiting time of their requests.
 func (s *Scheduler) rank(d waitingModel) work.Time {
 	if d.canBeOnTime(s.now) {
@@ -133,8 +133,8 @@ func trueFirst(a, b bool) int {
 	return 1
 }
 
-// plan is one way to serve a demand: wake an engine, reload another model's, or start a new one.
-type plan struct {
+// wakeup is one way to serve a waiting model: wake an engine, reload another model's, or start a new one.
+type wakeup struct {
 	engine  *engine
 	isNew   bool
 	needMiB int64 // GPU memory beyond what the engine holds
@@ -143,22 +143,22 @@ type plan struct {
 	awaitsRivals bool // see addRivals
 
 	startAt     work.Time     // when the victims can be displaced; an estimate if awaitsEvent is set
-	awaitsEvent bool          // the plan waits for an event, not for a time
+	awaitsEvent bool          // the wakeup waits for an event, not for a time
 	duration    time.Duration // from startAt until the engine is awake
-	score       time.Duration // the delay to this demand and to others; the lowest wins
+	score       time.Duration // the delay to this waiting model and to others; the lowest wins
 }
 
-func (p *plan) readyAt() work.Time { return p.startAt.Add(p.duration) }
+func (p *wakeup) readyAt() work.Time { return p.startAt.Add(p.duration) }
 
-// serve carries out as much of the best plan for a demand as is possible now, and records for the
-// autoscaler whether the demand is served in time.
+// serve carries out as much of the best wakeup for a waiting model as is possible now, and records for
+// scale whether the waiting model is served in time.
 func (s *Scheduler) serve(d waitingModel) {
 	m := d.model
 	if s.scoredSlots > maxScoredSlots && len(m.engines) == 0 && m.reservedSlot.worker == nil { // More urgent ones go first.
 		m.class.slotShortfall += s.gpuShare(m)
 		return
 	}
-	p := s.bestPlan(d)
+	p := s.bestWakeup(d)
 	forBacklog := d.extraReplica && len(m.queue) > 0 && m.queue[0].Backlog // That takes no memory from models in use.
 	if p == nil || forBacklog && slices.ContainsFunc(p.victims, func(v victim) bool { return v.model.inUse(s.now) }) {
 		m.reservedSlot = slot{}
@@ -188,20 +188,20 @@ func (s *Scheduler) serve(d waitingModel) {
 	}
 }
 
-// worthAnotherWorker reports whether to ask for another worker although the demand will meet its deadline. That pays if
+// worthAnotherWorker reports whether to ask for another worker although the waiting model will meet its deadline. That pays if
 // the class is not waiting for GPUs already, a cold start takes at most two prefill time slices, and a victim is busy.
-func (p *plan) worthAnotherWorker(m *model) bool {
+func (p *wakeup) worthAnotherWorker(m *model) bool {
 	return m.class.awaitingGPUsSince == 0 && m.timesOn(p.engine.worker).Start <= 2*prefillTimeSlice &&
 		slices.ContainsFunc(p.victims, func(v victim) bool { return !v.idle() })
 }
 
-// bestPlan compares all ways to serve a demand. It returns nil if there is none.
-func (s *Scheduler) bestPlan(d waitingModel) (best *plan) {
+// bestWakeup compares all ways to serve a waiting model. It returns nil if there is none.
+func (s *Scheduler) bestWakeup(d waitingModel) (best *wakeup) {
 	m := d.model
 	if d.pausedEngine != nil {
-		return s.planFor(d, d.pausedEngine, false /* isNew */)
+		return s.wakeupFor(d, d.pausedEngine, false /* isNew */)
 	}
-	consider := func(p *plan) {
+	consider := func(p *wakeup) {
 		if p != nil && p.engine.slot == m.reservedSlot {
 			p.score -= time.Hour // Engines there were already displaced for this model, so prefer that slot.
 		}
@@ -214,9 +214,9 @@ func (s *Scheduler) bestPlan(d waitingModel) (best *plan) {
 	skipColdStart := false
 	for _, e := range m.engines {
 		if e.usable() && e.Desired() == Asleep && e.idle() && e.replaces() == nil && !e.blockedByPinned() {
-			// Prefer waking: a slow cold start would hold other models' memory for longer than this demand has to wait.
+			// Prefer waking: a slow cold start would hold other models' memory for longer than this waiting model has to wait.
 			skipColdStart = skipColdStart || !e.Started() || m.timesOn(e.worker).Start > m.TTFT/2
-			consider(s.planFor(d, e, false /* isNew */))
+			consider(s.wakeupFor(d, e, false /* isNew */))
 		}
 	}
 	if skipColdStart {
@@ -225,24 +225,24 @@ func (s *Scheduler) bestPlan(d waitingModel) (best *plan) {
 
 	// Consider starting a new engine, or loading the weights into another model's engine.
 	for _, e := range s.coldStartCandidates(d) {
-		consider(s.planFor(d, e, true /* isNew */))
+		consider(s.wakeupFor(d, e, true /* isNew */))
 	}
 	for _, w := range s.workers {
 		for _, e := range w.engines {
 			if m.Family != "" && e.model.Family == m.Family && s.accepts(w, m) && s.canReload(e, d) && !m.runsOn(e.slot, nil) {
-				consider(s.planFor(d, e, false /* isNew */))
+				consider(s.wakeupFor(d, e, false /* isNew */))
 			}
 		}
 	}
 
-	// Size a new engine's memory only for the winning slot, and plan again. Sizing looks at all models, so it is slow.
+	// Sizing looks at all models, which is slow, so only the winning slot's engine is sized and then weighed again.
 	if best != nil && best.isNew {
-		return s.planFor(d, s.newEngine(best.engine.slot, m, nil), true /* isNew */)
+		return s.wakeupFor(d, s.newEngine(best.engine.slot, m, nil), true /* isNew */)
 	}
 	return best
 }
 
-// isPlaceable reports whether some worker can serve a model once the demands before it are served.
+// isPlaceable reports whether some worker can serve a model once the waiting models before it are served.
 func (s *Scheduler) isPlaceable(m *model) bool {
 	return m.hasEngine(func(e *engine) bool { return e.usable() && !e.blockedByPinned() }) ||
 		slices.ContainsFunc(s.workers, func(w *worker) bool {
@@ -270,15 +270,17 @@ func (s *Scheduler) accepts(w *worker, m *model) bool {
 	// A further engine must wait for one that clashes with it on the host, or on a worker of an older release, which
 	// supports only one (OnlyModels is set). It also waits for one that is being evicted from the worker.
 	inTheWay := func(e *engine) bool {
-		return e.worker.Host == w.Host && (m.OnePerHost || e.model.OnePerHost) ||
-			e.worker == w && (w.OnlyModels != nil || e.name == m.Name && e.Desired() == Cold && !e.retired())
+		clashes := e.worker.Host == w.Host && (m.OnePerHost || e.model.OnePerHost)
+		isBeingEvicted := e.name == m.Name && e.Desired() == Cold && !e.retired()
+		fillsWorker := e.worker == w && (w.OnlyModels != nil || isBeingEvicted)
+		return clashes || fillsWorker
 	}
 	trialFailed := m.OnTrial && m.lastFailure != ""
 	return s.isEligible(w, m) && !trialFailed && !m.hasEngine(inTheWay) && s.dueOrSetTimer(w.backoff[m].until)
 }
 
-// canReload reports whether an engine of its family may load the demanded model's weights, now or when it has finished
-// its requests. The demand waits for a busy engine for at most a quarter of the cold start time.
+// canReload reports whether an engine of its family may load the waiting model's weights, now or when it has finished
+// its requests. The model waits for a busy engine for at most a quarter of the cold start time.
 func (s *Scheduler) canReload(e *engine, d waitingModel) bool {
 	m := d.model
 	available := e.usable() && !e.neededByWaitingModel && !e.model.Pinned
@@ -289,16 +291,16 @@ func (s *Scheduler) canReload(e *engine, d waitingModel) bool {
 	if e.Settled() && !e.neededAwake() {
 		return true
 	}
-	// d.due minus the TTFT SLO is roughly when the demand began to wait.
+	// d.due minus the TTFT SLO is roughly when the waiting model began to wait.
 	return e.Desired() == Awake && !s.dueOrSetTimer(d.due.Add(m.timesOn(e.worker).Start/4-m.TTFT))
 }
 
-// planFor plans to make one engine awake for a demand. It returns nil if there is no memory for it.
-// isNew says that e has no process yet, so the plan is a cold start.
-func (s *Scheduler) planFor(d waitingModel, e *engine, isNew bool) *plan {
+// wakeupFor works out how to make one engine awake for a waiting model. It returns nil if there is no memory for it.
+// isNew says that e has no process yet, so the wakeup is a cold start.
+func (s *Scheduler) wakeupFor(d waitingModel, e *engine, isNew bool) *wakeup {
 	w, m := e.worker, d.model
 	times := m.timesOn(w)
-	p := &plan{engine: e, isNew: isNew, needMiB: max(e.awakeFootprint()-e.gpu.TargetMiB(), 0), startAt: s.now}
+	p := &wakeup{engine: e, isNew: isNew, needMiB: max(e.awakeFootprint()-e.gpu.TargetMiB(), 0), startAt: s.now}
 	switch {
 	case isNew:
 		// A start holds its memory for long without serving, so it counts twice: here, and in readyAt below.
@@ -322,7 +324,7 @@ func (s *Scheduler) planFor(d waitingModel, e *engine, isNew bool) *plan {
 		}
 	case !e.Started(): // Resume a suspended start.
 		p.duration = max(times.Start-e.startElapsed, times.Start/10)
-		d.due = max(d.due, e.Since().Add(m.TTFT)) // An overdue start must still share the GPU with other demands.
+		d.due = max(d.due, e.Since().Add(m.TTFT)) // An overdue start must still share the GPU with other waiting models.
 	case e.onDisk():
 		p.duration = e.diskWakeTime()
 	default:
@@ -343,15 +345,15 @@ func (s *Scheduler) planFor(d waitingModel, e *engine, isNew bool) *plan {
 	return p
 }
 
-// execute reserves a plan's memory and issues the commands that are due. It reports whether the
+// execute reserves a wakeup's memory and issues the commands that are due. It reports whether the
 // engine was told to be awake.
-func (s *Scheduler) execute(d waitingModel, p *plan) bool {
+func (s *Scheduler) execute(d waitingModel, p *wakeup) bool {
 	e := p.engine
 	w := p.engine.worker
 	m := d.model
 	// A wake must not overlap with another engine going to sleep on the same GPUs.
 	fits := (p.needMiB == 0 || p.needMiB <= e.freeMiB()) && !e.transferring(Asleep) && !p.awaitsRivals
-	e.neededByWaitingModel = true // Later demands in this cycle must leave this engine alone.
+	e.neededByWaitingModel = true // Later waiting models in this cycle must leave this engine alone.
 
 	// Displace the victims if the time has come. Until then, a victim that has reached drainAt takes no new requests.
 	canDisplaceNow := !p.awaitsEvent && !p.clashesWithStart() && s.dueOrSetTimer(p.startAt)
@@ -359,7 +361,7 @@ func (s *Scheduler) execute(d waitingModel, p *plan) bool {
 		v.neededByWaitingModel = true
 		for _, gpu := range v.devices() {
 			gpu.freeSoon += v.freesMiB
-			gpu.pausePlanned = gpu.pausePlanned || !v.idle() && !v.mustDrain
+			gpu.pauseExpected = gpu.pauseExpected || !v.idle() && !v.mustDrain
 		}
 		if canDisplaceNow {
 			m.reservedSlot = e.slot
@@ -369,7 +371,7 @@ func (s *Scheduler) execute(d waitingModel, p *plan) bool {
 		}
 	}
 
-	// Reserve the memory even if the engine must wait, so that later demands in this cycle cannot take it.
+	// Reserve the memory even if the engine must wait, so that later waiting models in this cycle cannot take it.
 	mustWait := !canDisplaceNow || !fits || p.isNew && !s.admitToHost(e)
 	for _, gpu := range e.devices() {
 		gpu.freeNow -= p.needMiB
@@ -401,7 +403,7 @@ func (s *Scheduler) execute(d waitingModel, p *plan) bool {
 		e.register()
 	}
 	s.wake(e, m, why)
-	e.neededByWaitingModel = false // Later demands may plan to displace it when its time slice ends.
+	e.neededByWaitingModel = false // Later waiting models may displace it when its time slice ends.
 	return true
 }
 

@@ -15,7 +15,7 @@ func (w *world) demandOf(name string) waitingModel {
 
 func TestColdStartAvoidsLeavingWorkersAndKeepsItsSlot(t *testing.T) {
 	w := playing(t, "a", "worker 1; worker 2")
-	chosen := func() *worker { return w.s.bestPlan(w.demandOf("a")).engine.worker }
+	chosen := func() *worker { return w.s.bestWakeup(w.demandOf("a")).engine.worker }
 	first := chosen()
 	first.leave(w.now, surplus, Reason{})
 	unittest.Equal(t, "on a worker that is scaled down", chosen() == first, false)
@@ -33,14 +33,14 @@ func TestWhoseEngineAFineTuneMayTake(t *testing.T) {
 	d, sleeper := w.demandOf("c"), w.s.engine(1, "b")
 	unittest.Equal(t, "a pinned model's", w.s.canReload(w.s.engine(1, "a"), d), false)
 	unittest.Equal(t, "a sleeper's", w.s.canReload(sleeper, d), true)
-	unittest.Equal(t, "its wake and reload", w.s.planFor(d, sleeper, false).duration, 6*time.Second)
+	unittest.Equal(t, "its wake and reload", w.s.wakeupFor(d, sleeper, false).duration, 6*time.Second)
 }
 
 func TestPlansWaitForASleepUnderWay(t *testing.T) {
 	w := playing(t, "a sleeps gpu=60; b sleeps gpu=60", "worker 1 awake=a asleep=b")
 	w.step(SleepModel{Model: "a"})
 	for _, name := range []string{"a", "b"} {
-		if ready := w.s.planFor(w.demandOf(name), w.s.engine(1, name), false).readyAt().Sub(w.now); ready <= time.Second {
+		if ready := w.s.wakeupFor(w.demandOf(name), w.s.engine(1, name), false).readyAt().Sub(w.now); ready <= time.Second {
 			t.Errorf("%s is ready in %s, which its wake alone takes", name, ready)
 		}
 	}
