@@ -113,7 +113,7 @@ func Gpupool(t *Traffic, gpus int, c ClusterConfig, o Objectives) Score {
 		return newPool(t, gpus, c, o).run()
 	}
 	// The huge idle timeout keeps workers from being released.
-	cl := newCluster(t, c, o, schedule.New(schedule.Config{WorkerIdleTimeout: 1 << 60, KeepWarm: true}))
+	cl := newCluster(t, c, o, schedule.New(schedule.Config{WorkerIdleTimeout: 1 << 60}))
 	for i := range gpus {
 		cl.joinWorker(schedule.WorkerID(i+1), strconv.Itoa(i/c.hostGPUs()), 1)
 	}

@@ -78,7 +78,7 @@ func Predict(t *Traffic, workers []apitype.ModelGPU) (Score, error) {
 
 	// Then rebuild the workers with those engines asleep. The huge idle timeout keeps workers from being released.
 	simulation := newCluster(t, config, Objectives{TTFT: time.Minute, ITL: time.Second},
-		schedule.New(schedule.Config{WorkerIdleTimeout: 1 << 60, KeepWarm: true, NoPrewarm: true}))
+		schedule.New(schedule.Config{WorkerIdleTimeout: 1 << 60, NoPrewarm: true}))
 	for workerIndex, worker := range workers {
 		w := simulation.addWorker(schedule.WorkerID(workerIndex+1), worker.Host, max(len(worker.Devices), 1))
 		w.HostMiB = worker.HostCapacityMiB

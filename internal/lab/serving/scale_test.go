@@ -60,7 +60,7 @@ func runAtScale(models int, placed bool) (*stopwatch, time.Duration) {
 	t := Poisson(1, models, DefaultRatePerModel, 3*time.Minute).WithOneServerMix(1)
 	t.Until = leadIn + 3*time.Minute
 	slices.SortStableFunc(t.Models, func(a, b Model) int { return int(b.Memory.WeightsMiB - a.Memory.WeightsMiB) })
-	s := &stopwatch{scheduler: schedule.New(schedule.Config{WorkerIdleTimeout: 1 << 60})}
+	s := &stopwatch{scheduler: schedule.New(schedule.Config{WorkerIdleTimeout: 1 << 60, Autoscaled: true})}
 	o := teamObjectives
 	o.Cancelled = func() error {
 		if s.total > 30*time.Second {

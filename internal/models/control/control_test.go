@@ -28,7 +28,7 @@ func TestWorkerThatCannotStartFailsItsRevision(t *testing.T) {
 		{ID: 1, Class: "new", StartFailure: "no such image"},
 	} {
 		p := &listedPool{}
-		c := New(schedule.New(schedule.Config{}), p)
+		c := New(schedule.New(schedule.Config{Autoscaled: true}), p)
 		c.Step(1, schedule.ModelsChanged{All: []schedule.Model{{Name: "m", Class: schedule.Class{Name: "new"}, Pinned: true, OnTrial: true}}})
 		p.workers = []Worker{w}
 		c.Submitted(1, "new", nil)
@@ -46,7 +46,7 @@ func TestWorkerThatCannotStartFailsItsRevision(t *testing.T) {
 
 func TestRefusalIsAFaultOnlyIfItWouldRepeat(t *testing.T) {
 	for want, err := range map[string]error{"over quota": work.OverLimitf("over quota"), "": errors.New("the store is away")} {
-		c := New(schedule.New(schedule.Config{}), &listedPool{})
+		c := New(schedule.New(schedule.Config{Autoscaled: true}), &listedPool{})
 		c.Submitted(1, "class", err)
 		unittest.Equal(t, err.Error(), c.Shortage("class").Fault, want)
 	}
@@ -54,7 +54,7 @@ func TestRefusalIsAFaultOnlyIfItWouldRepeat(t *testing.T) {
 
 func TestQueuedWorkerOfARemovedModelIsCancelled(t *testing.T) {
 	pool := &listedPool{workers: []Worker{{ID: 7, Class: "gone"}}}
-	c := New(schedule.New(schedule.Config{}), pool)
+	c := New(schedule.New(schedule.Config{Autoscaled: true}), pool)
 	c.PoolChanged()
 	c.Step(1, schedule.ModelsChanged{})
 	unittest.Equal(t, "calls", pool.calls, []string{"cancel 7"})

@@ -34,7 +34,7 @@ func (p *sharedPool) Reclaim(string, []work.TaskID) (work.TaskID, []work.TaskID)
 func newSharedPool(floors map[string]*work.Floor) *sharedPool {
 	p := &sharedPool{now: monday, floors: map[string]*work.Floor{}}
 	maps.Copy(p.floors, floors)
-	p.c = New(schedule.New(schedule.Config{KeepWarm: true}), p)
+	p.c = New(schedule.New(schedule.Config{}), p)
 	p.c.Sharing = p
 	m := *threeGPUs().models[0].Model
 	m.Memory = cost.Model{CanSleep: true, DeclaredLimitMiB: 30 << 10}

@@ -41,7 +41,7 @@ func newFixture(t *testing.T, models ...Model) *fixture {
 		return nil
 	}}
 	f.Endpoint = New(Options{
-		Pool: f.pool, Programs: singleWorker{written: f.input}, Scheduler: schedule.New(schedule.Config{NoPrewarm: true}), Log: slog.New(slog.DiscardHandler),
+		Pool: f.pool, Programs: singleWorker{written: f.input}, Scheduler: schedule.New(schedule.Config{NoPrewarm: true, Autoscaled: true}), Log: slog.New(slog.DiscardHandler),
 	})
 	go f.Run(t.Context())
 	f.ReplaceModels(models)

@@ -50,7 +50,7 @@ func (o singleWorker) Write(b []byte) (int, error) {
 }
 
 func (o singleWorker) start(t *testing.T) *Endpoint {
-	e := New(Options{Pool: o, Programs: o, Scheduler: schedule.New(schedule.Config{}), Log: slog.New(slog.DiscardHandler)})
+	e := New(Options{Pool: o, Programs: o, Scheduler: schedule.New(schedule.Config{Autoscaled: true}), Log: slog.New(slog.DiscardHandler)})
 	go e.Run(t.Context())
 	e.ReplaceModels([]Model{{ModelSpec: apitype.ModelSpec{Name: "m"}}})
 	synctest.Wait()

@@ -36,7 +36,7 @@ func TestRetryAfterFollowsForecast(t *testing.T) {
 			if x.free != 0 {
 				pool.until = work.TimeOf(time.Now()).Add(x.free)
 			}
-			e := New(Options{Pool: pool, Scheduler: schedule.New(schedule.Config{})})
+			e := New(Options{Pool: pool, Scheduler: schedule.New(schedule.Config{Autoscaled: true})})
 			go e.Run(t.Context())
 			e.ReplaceModels([]Model{{ModelSpec: apitype.ModelSpec{Name: "m"}}})
 			_, err := e.NewTicket(e.Catalogue().Find("m", ""), schedule.RequestArrived{}).WaitForEngine(t.Context())
@@ -49,7 +49,7 @@ func TestRetryAfterFollowsForecast(t *testing.T) {
 
 func TestNewHostIsSizedForModelsInUse(t *testing.T) {
 	used := &Model{ModelSpec: apitype.ModelSpec{Pinned: true}, Memory: cost.Model{WeightsMiB: 30 << 10}}
-	e := New(Options{Pool: fullPool{}, Scheduler: schedule.New(schedule.Config{}), Autoscaled: true})
+	e := New(Options{Pool: fullPool{}, Scheduler: schedule.New(schedule.Config{Autoscaled: true}), Autoscaled: true})
 	class := used.Class.String()
 	e.classes, e.models = map[string]*Model{class: used}, map[string]*Model{"used": used, "defined": {Memory: cost.Model{WeightsMiB: 60 << 10}}}
 	if gib := e.newHostGPUMiB(class) >> 10; gib <= 30 || gib > 44 {
@@ -99,7 +99,7 @@ func (c *scriptedPool) Cancel(_ context.Context, id work.TaskID) error {
 // after lets a request wait for a duration, and returns the number of submitted workers and the model's reason.
 func (c *scriptedPool) after(t *testing.T, d time.Duration) (asked int, why string) {
 	c.changed = make(chan struct{})
-	e := New(Options{Pool: c, Scheduler: schedule.New(schedule.Config{QueueTimeout: -1}), Log: slog.New(slog.DiscardHandler)})
+	e := New(Options{Pool: c, Scheduler: schedule.New(schedule.Config{QueueTimeout: -1, Autoscaled: true}), Log: slog.New(slog.DiscardHandler)})
 	go e.Run(t.Context())
 	e.ReplaceModels([]Model{{ModelSpec: apitype.ModelSpec{Name: "m"}}})
 	go e.NewTicket(e.Catalogue().Find("m", ""), schedule.RequestArrived{}).WaitForEngine(t.Context()) //nolint:errcheck // it waits
@@ -140,7 +140,7 @@ func TestFailingWorkersBackOff(t *testing.T) {
 func TestReaddedModelGetsWorker(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := &scriptedPool{changed: make(chan struct{}), onSubmit: func(*Task) error { return nil }}
-		e := New(Options{Pool: c, Scheduler: schedule.New(schedule.Config{}), Log: slog.New(slog.DiscardHandler)})
+		e := New(Options{Pool: c, Scheduler: schedule.New(schedule.Config{Autoscaled: true}), Log: slog.New(slog.DiscardHandler)})
 		go e.Run(t.Context())
 		for _, all := range [][]Model{{{ModelSpec: apitype.ModelSpec{Name: "m", Pinned: true}}}, nil, {{ModelSpec: apitype.ModelSpec{Name: "m", Pinned: true}}}} {
 			e.ReplaceModels(all)

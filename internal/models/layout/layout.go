@@ -49,9 +49,9 @@ type Input struct {
 	Unused  []Model // are kept warm only on spare GPUs
 	Classes []Class
 
-	HostMiB  float64 // of each host; 0 if unknown
-	HostGPUs float64
-	Rented   bool // every GPU that is held costs money, so none is spare
+	HostMiB    float64 // of each host; 0 if unknown
+	HostGPUs   float64
+	Autoscaled bool // every GPU that is held costs money, so none is spare
 
 	// Correction is the ratio of measured to predicted misses so far; 0 means 1.
 	Correction float64
@@ -122,7 +122,7 @@ func Plan(in Input, present, kept Workers) Target {
 	t.Widen = p.widen(t.Present)
 
 	t.Spare = t.Hold
-	if !in.Rented {
+	if !in.Autoscaled {
 		all := t.Present
 		if len(in.Unused) > 0 {
 			in.Models = slices.Concat(in.Models, in.Unused)

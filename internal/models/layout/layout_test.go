@@ -71,10 +71,10 @@ func TestOnlyOwnedGPUsAreSpare(t *testing.T) {
 	m := chat(0.01)
 	m.Base, m.CanSleep, m.Asleep, m.Start = 0.8, false, 0, 1 // It swaps within its SLO.
 	in := many(2, m)
-	for rented, want := range map[bool]int{false: 2, true: 1} {
-		in.Rented = rented
+	for autoscaled, want := range map[bool]int{false: 2, true: 1} {
+		in.Autoscaled = autoscaled
 		target := Plan(in, Workers{1}, Workers{1})
-		unittest.Equal(t, fmt.Sprint("hold and spare if rented is ", rented), []int{target.Hold[0], target.Spare[0]}, []int{1, want})
+		unittest.Equal(t, fmt.Sprint("hold and spare if autoscaled is ", autoscaled), []int{target.Hold[0], target.Spare[0]}, []int{1, want})
 	}
 }
 
@@ -90,7 +90,7 @@ func TestNarrowWorkersAreTradedForAWideOne(t *testing.T) {
 func TestDrawnPlansFitAndSettle(t *testing.T) {
 	for seed := range uint64(300) {
 		rng := rand.New(rand.NewPCG(seed, 1))
-		in := Input{Rented: seed%2 == 0, Classes: []Class{{Width: 1, GPUs: 1, RunsOn: []int{1}}, {Width: 4, GPUs: 4}, {Width: 1, GPUs: 0.25}}}
+		in := Input{Autoscaled: seed%2 == 0, Classes: []Class{{Width: 1, GPUs: 1, RunsOn: []int{1}}, {Width: 4, GPUs: 4}, {Width: 1, GPUs: 0.25}}}
 		for range rng.IntN(12) {
 			m := chat(0.001 * math.Pow(1e4, rng.Float64()))
 			m.Class, m.MaxReplicas, m.MinReplicas, m.Base = rng.IntN(3), 2+rng.IntN(3), rng.IntN(12)/10*2, 0.05+0.9*rng.Float64()

@@ -25,7 +25,7 @@ func (p *planner) cost(l Layout) float64 {
 
 // tolerance relaxes the goals for rented GPUs under a light load, where a GPU would save only a few requests an hour.
 func (p *planner) tolerance() float64 {
-	if !p.Rented {
+	if !p.Autoscaled {
 		return 0
 	}
 	return min(toleratedPerHour/(3600*p.rate), safeMisses)
@@ -101,7 +101,7 @@ func (p *planner) trim(l Layout, goal float64) Layout {
 // shrink gives back the workers that are not needed. It changes to other widths only if that saves many GPUs.
 func (p *planner) shrink(l Layout) Layout {
 	l = p.trim(l, ampleMisses+p.tolerance())
-	if len(p.Classes) > 1 && p.Rented {
+	if len(p.Classes) > 1 && p.Autoscaled {
 		if x := p.smallest(ampleMisses + p.tolerance()); x.Fits && x.GPUs < l.GPUs*(1-clearGain) {
 			return x
 		}

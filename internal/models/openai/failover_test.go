@@ -18,7 +18,7 @@ import (
 
 // formerLeader returns a gateway for the model "m" whose endpoint has ended, and what it records.
 func formerLeader(t *testing.T) (*Gateway, *[]Usage) {
-	e, recorded := endpoint.New(endpoint.Options{Scheduler: schedule.New(schedule.Config{})}), new([]Usage)
+	e, recorded := endpoint.New(endpoint.Options{Scheduler: schedule.New(schedule.Config{Autoscaled: true})}), new([]Usage)
 	ended, end := context.WithCancel(t.Context())
 	end()
 	e.Run(ended)

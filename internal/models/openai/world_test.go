@@ -62,7 +62,7 @@ func (w *world) serve(models ...endpoint.Model) {
 	if testing.Verbose() {
 		log = slog.New(slog.NewTextHandler(w.t.Output(), &slog.HandlerOptions{Level: slog.LevelDebug}))
 	}
-	e := endpoint.New(endpoint.Options{Pool: w.pool, Programs: w.pool, Scheduler: schedule.New(schedule.Config{}), Log: log})
+	e := endpoint.New(endpoint.Options{Pool: w.pool, Programs: w.pool, Scheduler: schedule.New(schedule.Config{Autoscaled: true}), Log: log})
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := make(chan struct{})
 	go func() { defer close(ended); e.Run(ctx) }()

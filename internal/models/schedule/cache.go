@@ -57,7 +57,7 @@ func (s *planner) newEngine(gpus slot, m *model, replaces *engine) *engine {
 
 	_, neededFootprintMiB := e.footprints()
 	neededKVMiB := neededFootprintMiB - nonKVMiB
-	if !s.cfg.KeepWarm && !m.replicas.Alone && len(s.sortedModels) > 1 && gpus.worker.class.size() > max(gpus.worker.class.account.Hold(), 1) {
+	if s.cfg.Autoscaled && !m.replicas.Alone && len(s.sortedModels) > 1 && gpus.worker.class.size() > max(gpus.worker.class.account.Hold(), 1) {
 		footprintMiB = min(footprintMiB, max(neededFootprintMiB, e.awakeMiB)) // Other engines will move here.
 	}
 	e.setKVCacheSize(min(

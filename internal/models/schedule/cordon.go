@@ -19,7 +19,7 @@ func (s *Scheduler) evacuate(w *worker) {
 	for _, e := range w.engines {
 		if m := e.model.current; !hasOther(m.class) {
 			w.evacuating = false
-			if s.cfg.KeepWarm || m.inUse(s.now) { // An idle model is not worth a new node.
+			if !s.cfg.Autoscaled || m.inUse(s.now) { // An idle model is not worth a new node.
 				m.class.claimSlot(s.now, capacity.Cordon)
 			}
 		}

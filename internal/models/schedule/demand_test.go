@@ -21,7 +21,7 @@ func TestDemandsAreThoseOfOnePool(t *testing.T) {
 }
 
 func TestOnlyThoseWhoChoseToWaitDoSoWithoutGPUs(t *testing.T) {
-	w := newWorld(Config{})
+	w := newWorld(Config{Autoscaled: true})
 	w.setModels([]truth{parseModel([]string{"m"}), parseModel([]string{"patient", "patience=1h"})})
 	w.ask(1, "m", 0)
 	w.ask(2, "patient", 0)

@@ -20,7 +20,7 @@ type description struct {
 // describe turns what has been measured of some of a pool's models into the planner's input.
 func (s *planner) describe(p *pool, selected func(*model) bool) (d description) {
 	d.Correction, d.SharingMisses = p.corrections(s.now)
-	d.Rented = !s.cfg.KeepWarm
+	d.Autoscaled = s.cfg.Autoscaled
 	d.classes = slices.DeleteFunc(slices.Clone(s.classes), func(c *class) bool { return c.pool != p })
 	d.HostMiB, d.HostGPUs = s.describeHosts(p)
 	d.Models = make([]layout.Model, 0, len(s.sortedModels))

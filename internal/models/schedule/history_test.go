@@ -19,7 +19,7 @@ import (
 func history(seed uint64, mutate func(*world) bool) *world {
 	const steps = 300
 	rng := rand.New(rand.NewPCG(seed, 18))
-	w := newWorld(Config{QueueTimeout: 3 * time.Minute, WorkerIdleTimeout: time.Minute})
+	w := newWorld(Config{QueueTimeout: 3 * time.Minute, WorkerIdleTimeout: time.Minute, Autoscaled: true})
 	w.setModels(randomModels(rng))
 	for i := range RequestID(steps) {
 		if w.err != nil {

@@ -75,7 +75,7 @@ func (s *Scheduler) awaitsFreeGPU(d waitingModel, p *wakeup) bool {
 	m, c := d.model, d.model.class
 	stops := slices.ContainsFunc(p.victims, func(v victim) bool { return v.mustStop && v.usable() && !m.unloads(v.engine) })
 	canUseOtherGPUs := m.Memory.SplitsLayers && !m.Memory.NoOtherGPUs
-	mayHaveFreeGPU := s.cfg.KeepWarm && c.awaitingGPUsSince == 0
+	mayHaveFreeGPU := !s.cfg.Autoscaled && c.awaitingGPUsSince == 0
 	isFirstTry := !d.extraReplica && len(m.queue) > 0 && m.reservedSlot.worker == nil
 	wouldGain := stops && canUseOtherGPUs && mayHaveFreeGPU
 	if !wouldGain || !isFirstTry || s.dueOrSetTimer(m.queue[0].arrived.Add(freeGPUWait)) {

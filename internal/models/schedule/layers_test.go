@@ -9,7 +9,7 @@ import (
 
 // askInTurn has a GPU of 24,000 MiB answer the first model, which is measured at mib, and then asks the second.
 func askInTurn(first, second Model, mib int64) *Scheduler {
-	return askInTurnWith(Config{NoPrewarm: true}, first, second, mib)
+	return askInTurnWith(Config{NoPrewarm: true, Autoscaled: true}, first, second, mib)
 }
 
 func askInTurnWith(cfg Config, first, second Model, mib int64) *Scheduler {
@@ -75,7 +75,7 @@ func TestFreeGPUIsTriedBeforeAStop(t *testing.T) {
 		Awake: WorkerUpdated{ID: 2, HostMiB: 1 << 20, DeviceMiB: 24576, UsableGPUMiB: 24000},
 		Cold:  ClassBlocked{Blocked: true},
 	} {
-		s := askInTurnWith(Config{KeepWarm: true, NoPrewarm: true}, gguf(17000), gguf(17000), 18000)
+		s := askInTurnWith(Config{NoPrewarm: true}, gguf(17000), gguf(17000), 18000)
 		s.Step(epoch, answer)
 		unittest.Equal(t, "the first", s.engine(1, "first").Desired(), want)
 		unittest.Equal(t, "the second has a GPU", s.engine(2, "second") != nil, want == Awake)

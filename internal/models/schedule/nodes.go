@@ -23,5 +23,5 @@ func (s *planner) awaitsNode(old *engine) bool {
 		m.waitsFor = "it needs " + m.class.Request.String() + ", which no node has free: wait for an autoscaler, add a node, or undo the change"
 		return true
 	}
-	return old.worker.evacuating && !s.cfg.KeepWarm && s.now < m.class.awaitingGPUsSince.Add(newNodePatience)
+	return old.worker.evacuating && s.cfg.Autoscaled && s.now < m.class.awaitingGPUsSince.Add(newNodePatience)
 }

@@ -29,7 +29,7 @@ func TestGrowthAfterAStartUsesTheHeadroom(t *testing.T) {
 }
 
 func TestNoStartWhileOthersHoldTheGPU(t *testing.T) {
-	s := New(Config{})
+	s := New(Config{Autoscaled: true})
 	s.Step(epoch, ModelsChanged{All: []Model{{Name: "m", Memory: cost.Model{CanSetKVSize: true, WeightsMiB: 15000, LeastMiB: 16000}}}})
 	s.Step(epoch, RequestArrived{Request: 1, Model: "m"})
 	for _, usableMiB := range []int64{4800, 78 << 10} {

@@ -15,7 +15,7 @@ func TestShutOutOnlyIfNothingCanMakeRoom(t *testing.T) {
 		"p gpu=50; m gpu=50":              nil,
 		"p gpu=20 sized pinned; m gpu=40": nil, // Its cache can shrink.
 	} {
-		w := newWorld(Config{})
+		w := newWorld(Config{Autoscaled: true})
 		var models []truth
 		for text := range strings.SplitSeq(definitions, ";") {
 			models = append(models, parseModel(strings.Fields(text)))

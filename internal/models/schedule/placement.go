@@ -150,8 +150,8 @@ func (s *Scheduler) coldStartCandidates(waiting waitingModel) (all []*engine) {
 	}
 
 	patience := min(bestSlotPatience*m.timesOn(all[0].worker).Start, maxColdWait/2)
-	if !s.cfg.KeepWarm {
-		patience = min(patience, rentedSlotPatience)
+	if s.cfg.Autoscaled {
+		patience = min(patience, autoscaledPatience)
 	}
 	// Offer only the slots that are nearly the best, until the model has waited too long.
 	return slices.DeleteFunc(all, func(e *engine) bool {
@@ -163,7 +163,7 @@ func (s *Scheduler) coldStartCandidates(waiting waitingModel) (all []*engine) {
 // is avoided where workers can be added.
 func (s *planner) wouldOvertakeStart(gpus slot, m *model) bool {
 	isAwaited := func(x *engine) bool { return x.Phase() == phase.Suspended && x.neededAwake() }
-	return !s.cfg.KeepWarm && len(m.class.workers) > 1 && slices.ContainsFunc(gpus.occupants(), isAwaited)
+	return s.cfg.Autoscaled && len(m.class.workers) > 1 && slices.ContainsFunc(gpus.occupants(), isAwaited)
 }
 
 // isPackingTarget reports whether the models of another class, the borrower, should be packed onto w. A class is a set

@@ -66,7 +66,7 @@ func TestSpareReplicaLeavesACrowdedGPU(t *testing.T) {
 		e.devices()[0].requests.Add(w.now)
 		e.devices()[0].sloMisses.Add(w.now)
 	}
-	w.s.cfg.KeepWarm, w.s.cfg.WorkerIdleTimeout = true, 0
+	w.s.cfg.Autoscaled, w.s.cfg.WorkerIdleTimeout = false, 0
 	for _, inUse := range []time.Duration{0, time.Minute} {
 		w.s.models["b"].usedUntil = w.now.Add(inUse)
 		w.s.retireExtraReplica(e.model)

@@ -74,7 +74,7 @@ func (s *planner) lacksSlotForRequests(c *class) bool {
 // isSwamped reports whether the models that wait need another slot at once. Among several rented workers, late requests to
 // warm models come by chance, and are left to the plan.
 func (s *planner) isSwamped(c *class) bool {
-	return (s.cfg.KeepWarm || c.slots == 1) && c.slotShortfall >= swampedShare*float64(c.slots) ||
+	return (!s.cfg.Autoscaled || c.slots == 1) && c.slotShortfall >= swampedShare*float64(c.slots) ||
 		s.startBacklog(c) > maxStartBacklog*time.Duration(c.slots)
 }
 
@@ -112,7 +112,7 @@ func (s *planner) markSurplus(c *class, excess int) {
 	for len(marked) < excess && len(others) > 0 && s.startBacklog(c) == 0 {
 		w := slices.MinFunc(others, leavesFirst)
 		grace := s.cfg.WorkerIdleTimeout // A new worker may be there to prewarm models.
-		if c.account.Hold() > 0 && !s.cfg.KeepWarm {
+		if c.account.Hold() > 0 && s.cfg.Autoscaled {
 			grace /= 5
 		}
 		if !s.dueOrSetTimer(w.joinedAt.Add(grace)) {
@@ -172,7 +172,7 @@ func (s *Scheduler) retireExtraReplica(m *model) {
 		return
 	}
 	spare := slices.DeleteFunc(slices.Clone(m.engines), func(e *engine) bool {
-		unwanted := e.worker.isSurplus() || n > m.replicas.Most && (!s.cfg.KeepWarm || e.overcrowded(s.now))
+		unwanted := e.worker.isSurplus() || n > m.replicas.Most && (s.cfg.Autoscaled || e.overcrowded(s.now))
 		return !e.upToDate() || e.pinned() || !unwanted || s.now < e.readyAt.Add(s.cfg.WorkerIdleTimeout/2)
 	})
 	if len(spare) > 0 {
@@ -183,7 +183,7 @@ func (s *Scheduler) retireExtraReplica(m *model) {
 }
 
 func (c Config) keepsWarm(w *worker) bool {
-	return c.KeepWarm && w.hasEngine((*engine).usable)
+	return !c.Autoscaled && w.hasEngine((*engine).usable)
 }
 
 // isLastReplicaInUse returns a predicate for engines whose model is in use and has no other ready engine on a worker

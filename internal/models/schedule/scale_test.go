@@ -50,7 +50,7 @@ func TestDemandOutlivesARestartUnlessItIsDamaged(t *testing.T) {
 	damaged := stored
 	damaged.Rate = -1
 	for given, want := range map[StoredDemand]StoredDemand{stored: stored, damaged: {}} {
-		w := newWorld(Config{})
+		w := newWorld(Config{Autoscaled: true})
 		w.s.RestoreDemands(map[string]StoredDemand{"a": given})
 		w.play(t, "models a pauses")
 		got := w.s.StoredDemands()["a"]

@@ -18,7 +18,7 @@ import (
 // -rewrite to accept new output, and then read the difference.
 func TestScenarios(t *testing.T) {
 	datadriven.Walk(t, "testdata", func(t *testing.T, path string) {
-		w := newWorld(Config{})
+		w := newWorld(Config{Autoscaled: true})
 		datadriven.RunTest(t, path, func(t *testing.T, d *datadriven.TestData) string {
 			w.log = nil
 			if err := errors.Join(w.directive(d), w.err); err != nil {
@@ -116,7 +116,7 @@ func (w *world) directive(d *datadriven.TestData) error {
 	case "stalled": // WORKER MODEL
 		w.step(StartStalled{WorkerID(id(0)), strings.ReplaceAll(args[1], "/", "\t"), true})
 	case "keep-warm":
-		w.s.cfg.KeepWarm = true
+		w.s.cfg.Autoscaled = false
 	case "no-prewarming":
 		w.s.cfg.NoPrewarm = true
 	case "over": // ID...
@@ -194,7 +194,7 @@ func parseModel(words []string) truth {
 // playing returns a world without prewarming that has played a script. Semicolons separate models, and directives.
 func playing(t *testing.T, models, script string) *world {
 	t.Helper()
-	w := newWorld(Config{NoPrewarm: true})
+	w := newWorld(Config{NoPrewarm: true, Autoscaled: true})
 	w.play(t, "models "+strings.ReplaceAll(models, ";", "\n")+";"+script)
 	return w
 }

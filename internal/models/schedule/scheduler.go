@@ -26,7 +26,10 @@ type Config struct {
 
 	WorkerIdleTimeout time.Duration // how long an unneeded worker is kept at least; default 5 min
 	NoPrewarm         bool          // engines start only for requests
-	KeepWarm          bool          // a worker with engines stays until it is drained, however low the load
+
+	// Autoscaled says that every GPU held costs money, so those that the load does not need go back. On owned GPUs, a
+	// worker with engines stays until it is drained.
+	Autoscaled bool
 }
 
 // Scheduler holds all models, workers and requests.

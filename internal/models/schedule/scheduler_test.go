@@ -13,7 +13,7 @@ import (
 
 // startedWorld has one worker, on which the model "m" has begun to start for request 1.
 func startedWorld() *world {
-	w := newWorld(Config{NoPrewarm: true})
+	w := newWorld(Config{NoPrewarm: true, Autoscaled: true})
 	w.setModels([]truth{parseModel([]string{"m", "sleeps"})})
 	w.addWorker(WorkerUpdated{ID: 1, HostMiB: 1 << 20, DeviceMiB: 80 << 10, UsableGPUMiB: 78 << 10})
 	w.ask(1, "m", 0)
@@ -45,7 +45,7 @@ func TestSleepOnRequestSparesBusyEngines(t *testing.T) {
 
 func TestAdoptedEngineOfRemovedModelIsStopped(t *testing.T) {
 	for _, changes := range []State{"", Cold} {
-		commands := New(Config{}).Step(epoch, WorkerUpdated{ID: 1, Engines: []EngineObserved{{EngineName: "removed", State: Awake, ChangingTo: changes}}})
+		commands := New(Config{Autoscaled: true}).Step(epoch, WorkerUpdated{ID: 1, Engines: []EngineObserved{{EngineName: "removed", State: Awake, ChangingTo: changes}}})
 		unittest.Equal(t, "stopped", slices.Contains(commands, Command(SetEngineState{Worker: 1, EngineName: "removed", State: Cold, DeviceCount: 1})), true)
 	}
 }
@@ -74,7 +74,7 @@ func TestAdoptedEngineContinuesItsChange(t *testing.T) {
 		{EngineObserved{State: Awake, ChangingTo: Cold}, phase.Stopping},
 		{EngineObserved{State: Awake, FirstDevice: 3, DeviceCount: 1}, phase.Serving}, // The worker has only one GPU.
 	} {
-		w := newWorld(Config{NoPrewarm: true})
+		w := newWorld(Config{NoPrewarm: true, Autoscaled: true})
 		w.setModels([]truth{parseModel([]string{"m", "sleeps", "disk"})})
 		c.ev.EngineName, c.ev.Abilities = "m", w.models["m"].Abilities
 		w.s.Step(w.now, WorkerUpdated{ID: 1, HostMiB: 16 << 10, DeviceMiB: 80 << 10, UsableGPUMiB: 78 << 10, Engines: []EngineObserved{c.ev}})

@@ -10,7 +10,7 @@ import (
 // TestClusterServesEveryModel runs beyond the limits of shortlist.go, where cycles are postponed and cold models take turns.
 func TestClusterServesEveryModel(t *testing.T) {
 	const workers, models = 3 * maxCandidateSlots, 150
-	w := newWorld(Config{})
+	w := newWorld(Config{Autoscaled: true})
 	var all []truth
 	for i := range models {
 		all = append(all, parseModel([]string{fmt.Sprint("m", i), "pauses"}))

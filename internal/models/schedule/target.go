@@ -130,7 +130,7 @@ func (s *planner) evictsBesideFreeGPUs(c *class) bool {
 	justEvicted := c.evictedAt != 0 && s.now < c.evictedAt.Add(capacity.ClaimTime)
 	hasNewWorker := slices.ContainsFunc(c.workers, func(w *worker) bool { return w.joinedAt >= c.evictedAt })
 	workerWouldHelp := !hasNewWorker && c.size() < len(c.models)
-	return s.cfg.KeepWarm && justEvicted && workerWouldHelp
+	return !s.cfg.Autoscaled && justEvicted && workerWouldHelp
 }
 
 func (s *planner) isPlanned(m *model) bool { return m.inUse(s.now) && !m.broken(s.now) }
@@ -138,7 +138,7 @@ func (s *planner) isPlanned(m *model) bool { return m.inUse(s.now) && !m.broken(
 // describeUnused lists the models that are not in use, but are kept warm while others of their class are.
 func (s *planner) describeUnused(d description) (all []layout.Model) {
 	for i, c := range d.classes {
-		if !s.cfg.KeepWarm || !slices.ContainsFunc(c.models, s.isPlanned) {
+		if s.cfg.Autoscaled || !slices.ContainsFunc(c.models, s.isPlanned) {
 			continue
 		}
 		for _, m := range c.models {

@@ -70,7 +70,7 @@ const (
 	slowSwitchTime         = 3 * time.Second            // A sleep and a wake then take a third of the default TTFT limit.
 	minEvictionsForLayout  = 2                          // One may be due to a cache that is about to shrink.
 	bestSlotPatience       = 3                          // A model waits this many starts for a good slot, since moving later costs more.
-	rentedSlotPatience     = 120 * time.Second          // Where workers come and go, a place is not for long.
+	autoscaledPatience     = 120 * time.Second          // Where workers come and go, a place is not for long.
 )
 
 // Caches, background starts and replacements.

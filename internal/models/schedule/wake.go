@@ -165,7 +165,7 @@ func (s *Scheduler) serve(d waitingModel) {
 		m.class.hasUnplaceableModel = m.class.hasUnplaceableModel || !s.isPlaceable(m)
 		if m.failures == 0 { // More GPUs would not help a model that waits out its backoff.
 			m.class.slotShortfall += max(s.gpuShare(m), m.missingReplicas())
-			if d.extraReplica && s.cfg.KeepWarm { // However small the model is, its next replica needs other GPUs.
+			if d.extraReplica && !s.cfg.Autoscaled { // However small the model is, its next replica needs other GPUs.
 				m.class.slotShortfall = max(m.class.slotShortfall, 1)
 			}
 		}
@@ -306,7 +306,7 @@ func (s *Scheduler) wakeupFor(d waitingModel, e *engine, isNew bool) *wakeup {
 		// A start holds its memory for long without serving, so it counts twice: here, and in readyAt below.
 		p.duration = times.Start
 		p.score = times.Start + time.Duration(e.interference()*interferenceCost*float64(times.Start))
-		if !s.cfg.KeepWarm && s.now > d.due.Add(rentedSlotPatience) { // Scale-down is going to move engines anyway.
+		if s.cfg.Autoscaled && s.now > d.due.Add(autoscaledPatience) { // Scale-down is going to move engines anyway.
 			p.score = times.Start + time.Duration(e.interference()*float64(m.TTFT))
 		}
 		if w.isSurplus() || !m.class.ownsOrBorrows(w) { // The worker is being scaled down, or is another class's.

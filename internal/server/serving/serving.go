@@ -97,7 +97,7 @@ func New(o Options) *Serving {
 	s.endpoint = endpoint.New(endpoint.Options{
 		Pool:              s.pool,
 		Programs:          o.Programs,
-		Scheduler:         schedule.New(schedule.Config{NoPrewarm: o.NoPrewarm, KeepWarm: !autoscaled}),
+		Scheduler:         schedule.New(schedule.Config{NoPrewarm: o.NoPrewarm, Autoscaled: autoscaled}),
 		Log:               o.Log,
 		HostMiBOverride:   o.HostMiB,
 		OnDownloaded:      s.onDownloaded,
