@@ -19,6 +19,8 @@ func showNeeds(w io.Writer, all []apitype.ModelNeed, pools []apitype.Pool) {
 		}
 		fmt.Fprintf(w, "\n%s: %g needed (an estimate), %g held.", title, rounded(n.Needed), rounded(n.Held))
 		switch more := rounded(n.Needed - n.Held); {
+		case more <= -1 && n.HeldBecause != "":
+			fmt.Fprintf(w, " More are held because %s.", n.HeldBecause)
 		case more <= 0:
 		case !n.Fits:
 			fmt.Fprintf(w, " With %g more, all models in use would fit.", more)

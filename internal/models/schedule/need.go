@@ -4,9 +4,11 @@ import (
 	"cmp"
 	"math"
 	"slices"
+	"strings"
 
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/layout"
+	"github.com/gpupool/gpupool/internal/models/schedule/capacity"
 	"github.com/gpupool/gpupool/internal/models/schedule/load"
 )
 
@@ -18,6 +20,8 @@ type Need struct {
 	// Shares of good requests. The second is measured, unless there were too few.
 	GoodIfNeeded, GoodAsHeld float64
 	Fits                     bool // each model has a place on the GPUs that are held
+
+	HeldBecause string // why Held exceeds Needed, if it does
 }
 
 // Needs returns the need of each pool that has workers or models in use. It changes no decision.
@@ -68,7 +72,27 @@ func (s *planner) estimateNeed(p *pool) Need {
 			n.Held += float64(c.size()) * c.workerGPUs()
 		}
 	}
+	var causes []string
+	for i, c := range d.classes {
+		why := string(s.heldBecause(c))
+		exceeds := n.Held > n.Needed && c.size() > needed.Workers[i] && !c.Request.NeedsNoGPU()
+		if exceeds && !slices.Contains(causes, why) {
+			causes = append(causes, why)
+		}
+	}
+	n.HeldBecause = strings.Join(causes, ", and ")
 	return n
+}
+
+// heldBecause is the cause of a class's last worker.
+func (s *planner) heldBecause(c *class) capacity.Cause {
+	switch {
+	case c.size() <= c.desired.Workers+c.desired.Spare:
+		return c.cause
+	case s.cfg.Autoscaled || slices.ContainsFunc(c.workers, (*worker).isSurplus):
+		return capacity.Leaving
+	}
+	return capacity.Unwanted
 }
 
 func (p *pool) recordEnd(now work.Time, bad bool) {

@@ -4,6 +4,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/gpupool/gpupool/internal/models/schedule/capacity"
 	"github.com/gpupool/gpupool/internal/site/unittest"
 )
 
@@ -69,4 +70,16 @@ func TestTTLOfAnEvictedModelEndsItsDemand(t *testing.T) {
 func TestQueueOfASmallModelAsksForAWorkerAtOnce(t *testing.T) {
 	w := playing(t, "a gpu=10 copies=2 parallel=2", "keep-warm; worker 1 awake=a")
 	unittest.Contains(t, "log", w.play(t, "ask a 1 2 3"), "need 2 workers")
+}
+
+func TestNeedSaysWhyMoreIsHeld(t *testing.T) {
+	const idle = "worker 1 awake=a; worker 2 awake=b; ask a 1; over 1; wait for=20s"
+	for events, want := range map[string]capacity.Cause{
+		idle:                 capacity.Leaving,
+		"keep-warm; " + idle: capacity.Unwanted,
+		"worker 1 awake=a; ask a 1; over 1; wait for=20s": "",
+	} {
+		w := playing(t, "a gpu=10 pauses; b gpu=10 pauses", events)
+		unittest.Equal(t, events, w.s.Needs(w.now)[0].HeldBecause, string(want))
+	}
 }

@@ -33,6 +33,12 @@ const (
 	FailedStarts Cause = "a model that has worked before fails on its worker"
 )
 
+// The causes of workers that a class has beyond those that it asks for.
+const (
+	Leaving  Cause = "workers have yet to be emptied and given back"
+	Unwanted Cause = "they keep models warm while no job wants them"
+)
+
 // ClaimTime is how long a claim lasts. By then the new worker has engines, which justify it to the plan.
 const ClaimTime = time.Minute
 
