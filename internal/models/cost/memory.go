@@ -40,7 +40,8 @@ const (
 // many tokens of KV cache are reserved for each of Model.Parallel concurrent requests.
 const TypicalRequestTokens = 2 << 10
 
-// Model is what a model's files and its command say about its memory. Zero means unknown or unset.
+// Model is what a model's files and its command say about its memory. Zero means unknown or unset. The methods that
+// are called for each engine or request take a pointer, since a copy would cost more than their arithmetic.
 type Model struct {
 	WeightsMiB      int64 `json:"weights_mib,omitempty"`        // summed over all devices
 	KVBytesPerToken int64 `json:"kv_bytes_per_token,omitempty"` // summed over all devices
@@ -210,15 +211,14 @@ func (m Model) AsleepMiB() int64 { return AsleepOverheadMiB + min(m.devices()-1,
 
 // HasResizableKVCache reports whether gpupool may resize the KV cache to serve more or fewer requests: the engine
 // supports it, and the user has not fixed the size.
-func (m Model) HasResizableKVCache() bool {
+func (m *Model) HasResizableKVCache() bool {
 	return m.CanSetKVSize && m.KVBytesPerToken > 0 &&
 		m.UserGPUMemoryFraction == 0 && m.UserKVMiB == 0 && // No engine flag fixes the size.
 		m.DeclaredLimitMiB == 0 && (m.DeclaredShare == 0 || m.DeclaredShare == 1) // --gpus is absent, or asks for whole GPUs.
 }
 
 // CacheTokens returns how many tokens of KV cache capacity (see Tokens) a request of the given length occupies. This is
-// less than its length for models with sliding-window or recurrent layers. It is called for each running request at each
-// step, where copying the model would cost more than the arithmetic.
+// less than its length for models with sliding-window or recurrent layers.
 func (m *Model) CacheTokens(length int) int {
 	if length <= TypicalRequestTokens || m.ContextTokens <= TypicalRequestTokens || m.ContextBytes == 0 || m.KVBytesPerToken == 0 {
 		return length
@@ -246,7 +246,7 @@ func (m Model) FullContextKVMiB() int64 {
 
 // kvMiB sizes the KV cache. It aims for the engine's share of the GPU minus BaseMiB, capped by the worker's capacity and
 // raised to what the engine needs to start.
-func (m Model) kvMiB(deviceMiB, capacityMiB int64) int64 {
+func (m *Model) kvMiB(deviceMiB, capacityMiB int64) int64 {
 	base := m.BaseMiB()
 	wanted := m.TokensMiB(max(minKVTokens, m.Parallel*TypicalRequestTokens))
 	switch declared := m.declaredMiB(deviceMiB); {
@@ -280,7 +280,7 @@ func (m Model) FloorKVMiB() int64 {
 func wholeGPUBudgetMiB(capacityMiB int64) int64 { return int64(wholeShare * float64(capacityMiB)) }
 
 // boundKV caps a KV cache size at MaxKVMiB, if that is set, and then raises it to at least RequiredKVMiB.
-func (m Model) boundKV(mib int64) int64 {
+func (m *Model) boundKV(mib int64) int64 {
 	return max(min(mib, cmp.Or(m.MaxKVMiB, mib)), m.RequiredKVMiB())
 }
 
@@ -307,13 +307,13 @@ func (m Model) ProcessMiB() int64 {
 }
 
 // declaredMiB is the size given with --gpus on each device, or 0.
-func (m Model) declaredMiB(deviceMiB int64) int64 {
+func (m *Model) declaredMiB(deviceMiB int64) int64 {
 	return cmp.Or(m.DeclaredLimitMiB, int64(m.DeclaredShare*float64(deviceMiB)))
 }
 
 // TokensMiB returns the KV cache size per device that holds the given number of tokens.
-func (m Model) TokensMiB(tokens int) int64 {
+func (m *Model) TokensMiB(tokens int) int64 {
 	return (int64(tokens)*m.KVBytesPerToken/m.devices() + 1<<20 - 1) >> 20 // bytes to MiB, rounded up
 }
 
-func (m Model) devices() int64 { return int64(max(m.Devices, 1)) }
+func (m *Model) devices() int64 { return int64(max(m.Devices, 1)) }
