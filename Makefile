@@ -90,6 +90,10 @@ test-operators: setup-kubernetes ## test with real job operators, Karpenter and 
 check-headline: setup ## compare model serving with its simulation (50 min on an idle machine)
 	@GPUPOOL_TARGET=check-headline go test -count 1 -timeout 2h -v -run '^TestHeadline' ./test/e2e/models
 
+.PHONY: check-scoreboard
+check-scoreboard: setup ## check every seed of every simulated row and baseline against its recording (1 h)
+	@GPUPOOL_TARGET=check-scoreboard GOGC=300 go test -count 1 -timeout 4h -v -run '^(TestScoreboard|TestBaselines)$$' ./internal/lab/serving
+
 .PHONY: check-endpoint
 check-endpoint: setup-tests ## compare the endpoint with nginx 100 times, and send a batch of 5,000 (35 min, as root)
 	@GPUPOOL_TARGET=check-endpoint go test -count 1 -timeout 1h -parallel 4 -v -run '^TestSameAsNginx|^TestBatchBesidePeople$$|^TestThousandModels$$' ./test/e2e/models

@@ -11,7 +11,7 @@ export GOGC=${GOGC:-400}
 
 # The steps of .ci/run come first. The others follow by what they can find in a minute.
 all=(test test-long lint test-kubernetes test-lightning
-  chaos-models test-login test-slurm-nodes storm-real check-headline check-endpoint test-operators chaos-kubernetes
+  chaos-models test-login test-slurm-nodes storm-real check-headline check-scoreboard check-endpoint test-operators chaos-kubernetes
   test-cuda test-vllm test-sglang test-server test-ray fresh test-kubernetes-source)
 
 has() { command -v "$1" >/dev/null; }
