@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# make demo: serves twenty real language models on three fake GPUs, simulates two workloads, and runs three tenants' tasks
+# make demo: serves twenty real language models on three fake GPUs, simulates three workloads, and runs three tenants' tasks
 # on eight fake H100s. It needs only Go, writes only to bin/, and leaves nothing running.
 #
 # scripts/setup.sh models chooses the engine. DEMO_ENGINE=go asks for the demo's own instead of llama.cpp.
@@ -72,19 +72,15 @@ serve_models() {
 title "Twenty language models behind one OpenAI-compatible endpoint, on three fake GPUs"
 if ./scripts/setup.sh models; then serve_models; else echo "Skipped, because the model could not be downloaded."; fi
 
-title "GPUs saved: two workloads, simulated with the schedulers that the server runs"
-bench=$("$gpupool" lab bench models --only one-server-even --seeds 1 -o json)
-# The README counts good_gpus. The field gpus follows Aegaeon's looser goal, which lets some requests wait for minutes.
-static=$(sed -n '/"static_packing": {/,$p' <<<"$bench")
-median_answer() { sed -n '/"total_s": {/,$p' | number p50; }
-awk -v dedicated="$(number gpus_static <<<"$bench")" -v packed="$(number good_gpus <<<"$static")" \
-  -v pooled="$(number good_gpus <<<"$bench")" -v good="$(number good <<<"$bench")" \
-  -v packed_s="$(median_answer <<<"$static")" -v pooled_s="$(median_answer <<<"$bench")" 'BEGIN {
-  printf "%d models of 7-14B on H100s with 950 GiB of RAM, each with light and even traffic:\n", dedicated
-  printf "  %4d GPUs   with a dedicated GPU for each model\n", dedicated
-  printf "  %4d GPUs   with static packing\n", packed
-  printf "  %4d GPUs   with gpupool: %.1f %% fewer than dedicated\n", pooled, 100 * (1 - pooled / dedicated)
-  printf "%.0f %% of requests meet their SLOs. The median answer takes %.0f s instead of %.0f.\n", 100 * good, pooled_s, packed_s }'
+title "GPUs saved: three workloads, simulated with the schedulers that the server runs"
+compare() { # SCENARIO: its table and its conclusions, without the notes on the method
+  "$gpupool" lab bench models --only "$1" --seeds 1 | sed -e '1,/^Good requests/d' -e '/^note: /d' -e '/^$/d'
+}
+echo "Under a node autoscaler, beside four alternatives that are sized to the load. gpu_for_each is dedicated GPUs."
+printf '\n40 quiet models of 7-14B:\n'
+compare autoscaled-even
+printf '\n47 models of 8B and 70B, of which six are busy (this takes a minute):\n'
+compare autoscaled-cluster
 training=$("$gpupool" lab simulate --trace testdata/traces/itp+openb --hosts 60x8xH100-80GB -o json)
 awk -v whole="$(number wait_mean_s 1 <<<"$training")" -v pooled="$(number wait_mean_s 2 <<<"$training")" 'BEGIN {
   print "\n3,094 training jobs from a Microsoft trace, on 480 GPUs:"

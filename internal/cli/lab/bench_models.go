@@ -32,9 +32,12 @@ lower bound is shown too.
 The one-server scenarios have 40 or 100 models of 7-14B under even load, in FP8, in a skewed market,
 in conversations and as LoRA adapters. The team scenarios have reasoning models, coding agents,
 long prompts and mixed widths on fixed GPUs, and report their good requests. So do office (ordinary
-servers), cluster (up to 1,000 models) and lab (jobs beside models). --models skips all of these.
+servers), cluster (up to 1,000 models) and lab (jobs beside models). In autoscaled and daily,
+gpupool chooses its GPUs. Those stand beside dedicated GPUs, static packing, an autoscaler for each
+model and a split by hand, each sized to the load. --models skips all of these.
+
 The others have 6 to 8 models that are always busy on one GPU, or --models models with
-switches of 0.5 to 30 s. All together take minutes; --only selects some.
+switches of 0.5 to 30 s. All together take over an hour; --only and --seeds select some.
 
 --trace is a directory with genai2026 (lora_request_trace.csv) and servegen (m-small-traces.tar.gz),
 or one CSV file of requests as in Aegaeon's workloads, Azure's traces or genai2026. Without it the
