@@ -24,10 +24,10 @@ const (
 
 // eachSeed runs the first seed of each row that is quick enough. It runs all seeds of all rows for make check-scoreboard,
 // and for a new recording.
-func eachSeed(t *testing.T, isQuick func(row) bool, test func(t *testing.T, r row, seed uint64)) {
+func eachSeed(t *testing.T, rows []row, isQuick func(row) bool, test func(t *testing.T, r row, seed uint64)) {
 	t.Helper()
 	inFull := *record || os.Getenv("GPUPOOL_TARGET") == "check-scoreboard"
-	for _, r := range allRows() {
+	for _, r := range rows {
 		for i, seed := range r.seeds {
 			if inFull || i == 0 && isQuick(r) {
 				t.Run(fmt.Sprint(r.Name, "/", seed), func(t *testing.T) {
@@ -44,7 +44,8 @@ func TestScoreboard(t *testing.T) {
 	t.Parallel()
 	hosttest.Long(t)
 	referee := newReferee(t, scoreboardFile)
-	eachSeed(t, func(r row) bool { return !r.takesHours() }, func(t *testing.T, r row, seed uint64) { referee.check(t, r.measure(t, seed)) })
+	isQuick := func(r row) bool { return !r.takesHours() }
+	eachSeed(t, allRows(), isQuick, func(t *testing.T, r row, seed uint64) { referee.check(t, r.measure(t, seed)) })
 }
 
 // measure runs one seed of the row, and checks its targets.
@@ -76,7 +77,13 @@ func TestBaselines(t *testing.T) {
 	hosttest.Long(t)
 	referee := newReferee(t, baselinesFile)
 	isQuick := func(r row) bool { return !r.takesHours() && !strings.Contains(r.Name, "cluster") }
-	eachSeed(t, isQuick, func(t *testing.T, r row, seed uint64) {
+	rows := allRows()
+	for i, r := range rows {
+		if !r.HasAllBaselines() { // Their worst seed could only flatter gpupool, and each is a search.
+			rows[i].seeds = r.seeds[:1]
+		}
+	}
+	eachSeed(t, rows, isQuick, func(t *testing.T, r row, seed uint64) {
 		for _, got := range r.measureBaselines(t, seed) {
 			referee.check(t, got)
 		}
