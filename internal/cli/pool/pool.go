@@ -46,7 +46,7 @@ the rest. See docs/nvidia.md for capabilities and health states.`,
 	c.Flags().StringVar(&q.Pool, "pool", "", "only GPUs of this pool")
 	c.Flags().StringVar(&q.Health, "health", "", "only GPUs with this health: "+strings.Join(healthStates, ", "))
 	cmdenv.CompleteFlagValues(c, "health", healthStates...)
-	c.AddCommand(a.cordonCmd(), a.drainCmd(), a.uncordonCmd())
+	c.AddCommand(a.withGPURanges(a.cordonCmd()), a.withGPURanges(a.drainCmd()), a.withGPURanges(a.uncordonCmd()))
 	return c
 }
 
