@@ -53,7 +53,7 @@ func ModelFromSpec(ctx context.Context, spec apitype.ModelSpec, c ClusterConfig,
 	}
 	m = definitionOf(in).model(in, g)
 	m.addCPUTimes(float64(cpuMiB)/1024, in.Files, g)
-	m.MinReplicas, m.MaxReplicas = spec.MinCopies, spec.Copies
+	m.MinReplicas, m.MaxReplicas = spec.MinCopies, spec.MaxCopies()
 	m.Pinned = spec.Pinned
 	m.ContextTokens = cmp.Or(max(in.Options.ContextTokens, 0), in.Files.ContextTokens)
 	m.slots = cmp.Or(spec.Parallel, m.MaxBatch)
