@@ -105,7 +105,8 @@ func (s *Server) modelGateway(l *loop.Loop) *serving.Serving {
 		Programs:      s.site,
 		WorkerCommand: s.opts.Worker,
 		DefaultPool:   s.defaultPool(l),
-		ConfigModels:  keepRefusedModels(*s.latestConfig(), l),
+		ConfigModels:  s.latestConfig().Models,
+		RefusedModels: s.latestConfig().Refused.In("models"),
 		Limits: &openai.Limits{
 			MaxInFlight:     c.Limits.ModelRequests,
 			TokensPerMinute: c.Limits.ModelTokensPerMinute,

@@ -2,19 +2,18 @@ package server
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"maps"
 	"slices"
 	"strings"
 
-	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/engine"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/server/access"
 	"github.com/gpupool/gpupool/internal/server/api"
 	"github.com/gpupool/gpupool/internal/server/config"
 	"github.com/gpupool/gpupool/internal/server/loop"
+	"github.com/gpupool/gpupool/internal/server/serving"
 )
 
 // Reload reads the configuration file with load, and applies its tenants and models. If that fails, both are unchanged.
@@ -40,7 +39,7 @@ func (s *Server) apply(ctx context.Context, c config.Config) error {
 	}
 	// A model that cannot be served is no failure of the reload; it shows its own problem.
 	oldModels := models.Configured()
-	changed, removed, err := models.Reload(ctx, keepRefusedModels(c, models.Loop))
+	changed, removed, err := models.Reload(ctx, serving.ConfigFile{Models: c.Models, Refused: c.Refused.In("models")})
 	if err != nil {
 		return err
 	}
@@ -74,26 +73,6 @@ func (s *Server) reportConfig(c config.Config) {
 	}
 	s.metrics.SetReloadSuccessful(len(c.Refused) == 0)
 	s.metrics.SetKeysAwaitingRestart(len(keys))
-}
-
-// keepRefusedModels returns the models of a file, with the stored definitions of those whose entries were refused.
-func keepRefusedModels(c config.Config, l *loop.Loop) []apitype.ModelSpec {
-	refused, specs := c.Refused.In("models"), slices.Clone(c.Models)
-	for _, stored := range l.ServedModels() {
-		var def struct {
-			apitype.ModelSpec
-			UserName   string          `json:"user_name"`
-			User       json.RawMessage `json:"user"`
-			FromConfig bool            `json:"fixed"`
-		}
-		listed := slices.ContainsFunc(c.Models, func(m apitype.ModelSpec) bool { return m.Name == stored.Name })
-		meant := refused[stored.Name] != nil || refused[""] != nil
-		if meant && !listed && json.Unmarshal(stored.Model, &def) == nil && def.FromConfig {
-			def.ModelSpec.User = def.UserName
-			specs = append(specs, def.ModelSpec)
-		}
-	}
-	return specs
 }
 
 // configureTenants applies the tenants of the most recently loaded configuration file.

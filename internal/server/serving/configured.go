@@ -22,6 +22,14 @@ import (
 
 const retryInterval = 10 * time.Second
 
+// ConfigFile is what the configuration file says of models.
+type ConfigFile struct {
+	Models []apitype.ModelSpec
+	// Refused has the entries that are not valid, by name. Their models stay as they are. The name "" stands for an entry
+	// whose name cannot be read, which may be that of any model.
+	Refused map[string]error
+}
+
 // problem is why a configured model is not as the file says.
 type problem struct {
 	error
@@ -38,14 +46,14 @@ type reloader struct {
 
 	problems atomic.Pointer[map[string]*problem] // by model
 
-	mu       sync.Mutex // guards Options.ConfigModels and isLeader, and is taken before store.changeMu
+	mu       sync.Mutex // guards ConfigModels, RefusedModels and isLeader, and is taken before store.changeMu
 	isLeader bool       // applyConfigured has been called
 }
 
-func (rl *reloader) configured() []apitype.ModelSpec {
+func (rl *reloader) configured() ConfigFile {
 	rl.mu.Lock()
 	defer rl.mu.Unlock()
-	return rl.ConfigModels
+	return ConfigFile{rl.ConfigModels, rl.RefusedModels}
 }
 
 // applyConfigured stores the models of the configuration file when the server starts.
@@ -59,13 +67,13 @@ func (rl *reloader) applyConfigured(ctx context.Context) error {
 }
 
 // reload implements Serving.Reload.
-func (rl *reloader) reload(ctx context.Context, specs []apitype.ModelSpec) (changed, removed []string, err error) {
+func (rl *reloader) reload(ctx context.Context, file ConfigFile) (changed, removed []string, err error) {
 	rl.mu.Lock()
 	defer rl.mu.Unlock()
-	if rl.ConfigModels = specs; !rl.isLeader {
+	if rl.ConfigModels, rl.RefusedModels = file.Models, file.Refused; !rl.isLeader {
 		return nil, nil, nil
 	}
-	return rl.reconcile(ctx, specs)
+	return rl.reconcile(ctx, file.Models)
 }
 
 // retryConfigured checks the models that the server's start had no time for, and then retries those with a problem.
@@ -153,13 +161,18 @@ func (rl *reloader) reconcile(ctx context.Context, specs []apitype.ModelSpec) (c
 	rl.holdSync.Lock() // The endpoint gets all changes together, so that an alias moves in one step.
 	defer rl.holdSync.Unlock()
 	all := rl.store.all()
-	for _, name := range removedFromConfig(all, rl.ConfigModels) {
+	for _, name := range rl.removedFromConfig(all) {
 		if i := slices.IndexFunc(all, func(x catalog.Model) bool { return x.Base == name && !x.FromConfig }); i >= 0 {
 			problems[name] = &problem{error: work.Conflictf("model %s is the base of adapter %s: remove that first", name, all[i].Name)}
 		} else if err := rl.store.deleteModel(ctx, name); err != nil {
 			return nil, nil, err
 		} else {
 			removed = append(removed, name)
+		}
+	}
+	for name, err := range rl.RefusedModels { // map order is irrelevant: the iterations are independent
+		if name != "" {
+			problems[name] = &problem{err, apitype.ModelSpec{Name: name}}
 		}
 	}
 	var updates []catalog.Model
@@ -187,7 +200,7 @@ func (rl *reloader) checkEntries(ctx context.Context, specs []apitype.ModelSpec)
 	}
 	checks.Wait()
 	next := slices.DeleteFunc(slices.Clone(all), func(def catalog.Model) bool {
-		return defines(specs, def.Name) || def.FromConfig && !defines(rl.ConfigModels, def.Name)
+		return defines(specs, def.Name) || rl.isRemoved(def)
 	})
 	for _, e := range entries {
 		next = append(next, e.Model)
@@ -270,14 +283,19 @@ func defines(specs []apitype.ModelSpec, name string) bool {
 	return false
 }
 
-// removedFromConfig names the configured models that specs no longer has.
-func removedFromConfig(all []catalog.Model, specs []apitype.ModelSpec) (names []string) {
+// removedFromConfig names the configured models that the file no longer has.
+func (rl *reloader) removedFromConfig(all []catalog.Model) (names []string) {
 	for _, def := range all {
-		if def.FromConfig && !defines(specs, def.Name) {
+		if rl.isRemoved(def) {
 			names = append(names, def.Name)
 		}
 	}
 	return names
+}
+
+func (rl *reloader) isRemoved(def catalog.Model) bool {
+	mayBeRefused := rl.RefusedModels[def.Name] != nil || rl.RefusedModels[""] != nil
+	return def.FromConfig && !defines(rl.ConfigModels, def.Name) && !mayBeRefused
 }
 
 // basesFirst sorts base models, whose Base is empty, before LoRA adapters, and otherwise keeps the order.

@@ -39,6 +39,7 @@ type Options struct {
 	WorkerCommand []string            // runs as each worker's task
 	DefaultPool   string              // for models that name none
 	ConfigModels  []apitype.ModelSpec // from the configuration file
+	RefusedModels map[string]error    // the file's other entries; see ConfigFile
 	Remote        bool                // workers run on other machines, so this server cannot read their files
 	HostMiB       int64               // see endpoint.Options
 	NoPrewarm     bool                // only requests start engines
@@ -147,12 +148,12 @@ func (s *Serving) connectParts() {
 }
 
 // Configured returns the models of the configuration file, as last loaded.
-func (s *Serving) Configured() []apitype.ModelSpec { return s.reloader.configured() }
+func (s *Serving) Configured() ConfigFile { return s.reloader.configured() }
 
 // Reload replaces the models of the configuration file. It fails only if they cannot be stored. A standby server keeps
 // them for when it becomes the leader.
-func (s *Serving) Reload(ctx context.Context, specs []apitype.ModelSpec) (changed, removed []string, err error) {
-	return s.reloader.reload(ctx, specs)
+func (s *Serving) Reload(ctx context.Context, file ConfigFile) (changed, removed []string, err error) {
+	return s.reloader.reload(ctx, file)
 }
 
 // Succeed continues the usage totals of this server's previous gateway, whose last requests may still be open. Call it

@@ -155,7 +155,7 @@ func (d settingsDriver) change(s *Serving, spec apitype.ModelSpec) error {
 	case "add":
 		return s.Put(d.t.Context(), spec, nil)
 	}
-	_, _, err := s.Reload(d.t.Context(), append(slices.Clip(d.basesOf(spec)), spec))
+	_, _, err := s.Reload(d.t.Context(), ConfigFile{Models: append(slices.Clip(d.basesOf(spec)), spec)})
 	return err
 }
 

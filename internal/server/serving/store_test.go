@@ -1,6 +1,7 @@
 package serving
 
 import (
+	"errors"
 	"log/slog"
 	"os"
 	"path/filepath"
@@ -61,7 +62,7 @@ func TestEachConfiguredModelStandsAlone(t *testing.T) {
 	s, nobodys := New(o), model("nobodys", "sleep")
 	nobodys.User = "no-such-user"
 	must(t, s.reloader.applyConfigured(t.Context()))
-	changed, removed, err := s.Reload(t.Context(), []apitype.ModelSpec{model("kept", late), model("new", "sleep"), nobodys})
+	changed, removed, err := s.Reload(t.Context(), ConfigFile{Models: []apitype.ModelSpec{model("kept", late), model("new", "sleep"), nobodys}})
 	must(t, err)
 	unittest.Equal(t, "changed, removed and served", slices.Concat(changed, removed, s.described("kept").Command), []string{"new", "old", "sleep"})
 	unittest.Contains(t, "reason", s.Models("", true)[0].Reason, late)
@@ -110,7 +111,7 @@ func TestChangesKeepTheEngineKey(t *testing.T) {
 
 func TestConfiguredModelsAreReadOnly(t *testing.T) {
 	s, base := servingWith(t), vllmModel(t, "base", modelfiletest.Tiny())
-	_, _, err := s.Reload(t.Context(), []apitype.ModelSpec{base})
+	_, _, err := s.Reload(t.Context(), ConfigFile{Models: []apitype.ModelSpec{base}})
 	must(t, err)
 	unittest.Equal(t, "models stored by a standby", len(s.store.all()), 0)
 	must(t, s.reloader.applyConfigured(t.Context()))
@@ -118,11 +119,11 @@ func TestConfiguredModelsAreReadOnly(t *testing.T) {
 		unittest.Contains(t, "change", err, "defined in the server's configuration file")
 	}
 	must(t, s.Put(t.Context(), adapterModel(t, "adapter", "base"), nil))
-	_, _, err = s.Reload(t.Context(), nil)
+	_, _, err = s.Reload(t.Context(), ConfigFile{})
 	must(t, err)
 	unittest.Contains(t, "dropping a base", s.Models("", true)[1].Reason, "is the base of adapter")
 
-	_, _, err = s.Reload(t.Context(), []apitype.ModelSpec{base})
+	_, _, err = s.Reload(t.Context(), ConfigFile{Models: []apitype.ModelSpec{base}})
 	must(t, err)
 	var log strings.Builder
 	s.Log = slog.New(slog.NewTextHandler(&log, nil))
@@ -138,4 +139,24 @@ func TestMeasurementsAccumulate(t *testing.T) {
 		s.storeLearned(memoryUpdate{"m", 1, catalog.Learned{LearnedMemory: l}})
 	}
 	unittest.Equal(t, "stored", s.store.all()[0].Learned.LearnedMemory, endpoint.LearnedMemory{MeasuredMiB: 500, OOMDeviceMiB: 900})
+}
+
+func TestRefusedEntryKeepsItsModelAndIsItsProblem(t *testing.T) {
+	o := host(t)
+	o.ConfigModels = []apitype.ModelSpec{commandModel("kept"), commandModel("other")}
+	must(t, New(o).reloader.applyConfigured(t.Context()))
+	o.ConfigModels, o.RefusedModels = nil, map[string]error{"kept": errors.New("bad ttl"), "new": errors.New("bad source"), "": errors.New("no name")}
+	s := New(o)
+	must(t, s.reloader.applyConfigured(t.Context()))
+	problems := func() (all []string) {
+		for _, m := range s.Models("", true) {
+			all = append(all, m.ID+": "+m.Problem)
+		}
+		return all
+	}
+	unittest.Equal(t, "at a start", problems(), []string{"kept: bad ttl", "new: bad source", "other: "})
+	_, _, err := s.Reload(t.Context(), ConfigFile{Refused: map[string]error{"kept": errors.New("bad pool")}})
+	must(t, err)
+	unittest.Equal(t, "at a reload", problems(), []string{"kept: bad pool"})
+	unittest.Equal(t, "served", s.described("kept").Command, []string{"sleep"})
 }
