@@ -40,9 +40,33 @@ func (o expectedOrder) all() iter.Seq2[*Task, queue.Rank] {
 	}
 }
 
+// withReservation is like all, but the task that has the backfill reservation precedes those that cannot take it away.
+// It has the GPUs that are free soonest, whatever its rank has become.
+func (o expectedOrder) withReservation() iter.Seq2[*Task, queue.Rank] {
+	r := o.pool.backfillReservation()
+	if r == nil {
+		return o.all()
+	}
+	owner := o.pools.tasks[r.Task]
+	ownerRank := o.pools.rank(o.pool)(o.pool.queue.SubQueue(owner.subQueueKey), owner.item)
+	return func(yield func(*Task, queue.Rank) bool) {
+		isPending := true
+		for t, rank := range o.all() {
+			if isPending && (t == owner || !o.pools.mayTakeReservationOf(t, owner)) {
+				if isPending = false; !yield(owner, ownerRank) {
+					return
+				}
+			}
+			if t != owner && !yield(t, rank) {
+				return
+			}
+		}
+	}
+}
+
 // Behind says whose tasks a queued task waits behind. It is zero if the task is next.
 type Behind struct {
-	Tenant string // the tenant with the most tasks ahead, or else the one that has the reservation
+	Tenant string // the tenant with the most tasks ahead
 	Tasks  int    // that tenant's tasks ahead
 	Why    string // a clause that follows "because"
 }
@@ -55,7 +79,7 @@ func (ex *explainer) position(t *Task) (ahead int, behind Behind) {
 		rank  queue.Rank
 	}
 	byTenant := map[string]tenantsTasks{}
-	for other, rank := range ex.pools.expectedOrder(t.pool).all() {
+	for other, rank := range ex.pools.expectedOrder(t.pool).withReservation() {
 		if other == t {
 			if most := byTenant[behind.Tenant]; ahead > 0 {
 				behind.Why = whyAhead(most.first, t, most.rank, rank)
@@ -72,11 +96,6 @@ func (ex *explainer) position(t *Task) (ahead int, behind Behind) {
 			behind = Behind{Tenant: other.Tenant(), Tasks: x.count}
 		}
 	}
-	if r := t.pool.backfillReservation(); ahead == 0 && r != nil && r.Task != t.ID {
-		if owner := ex.tasks[r.Task]; !ex.pools.mayTakeReservationOf(t, owner) {
-			behind = Behind{owner.Tenant(), 1, "GPUs were reserved for that task before this one was first"}
-		}
-	}
 	return ahead, behind
 }
 
@@ -85,6 +104,8 @@ func whyAhead(other, t *Task, otherRank, rank queue.Rank) string {
 	otherHeadStart, headStart := other.SortKey-otherRank.SortKey, t.SortKey-rank.SortKey
 	decidedByClass := otherRank.Class < rank.Class
 	switch {
+	case other.Reservation() != nil && rank.Before(otherRank):
+		return "GPUs were reserved for that task before this one was first"
 	case otherRank.Class == queue.Woken:
 		return "a parked task gets its GPUs back first"
 	case decidedByClass && otherRank.Class == queue.Guaranteed:
@@ -116,7 +137,7 @@ func (e *Engine) Positions(pool string) map[work.TaskID]int {
 		return nil
 	}
 	out := make(map[work.TaskID]int, p.queue.Len())
-	for t := range e.pools.expectedOrder(p).all() {
+	for t := range e.pools.expectedOrder(p).withReservation() {
 		out[t.ID] = len(out) + 1
 	}
 	return out

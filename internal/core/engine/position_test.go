@@ -172,3 +172,20 @@ func TestShortJobBackfillsWhileWideJobAwaitsModels(t *testing.T) {
 	l.step(FloorSet{"p", &work.Floor{GPUs: 1, Needed: 1, Request: work.Request{GPUs: 1}}})
 	l.expect(work.Queued, l.job(1, work.Spec{Tenant: "b", MaxRuntime: time.Minute}))
 }
+
+func TestReservationIsShownFirst(t *testing.T) {
+	l := newFloorLab(t, 4, work.Floor{})
+	running := l.job(2, work.Spec{Tenant: "b", MaxRuntime: 2 * time.Hour})
+	l.job(2, work.Spec{Tenant: "b", MaxRuntime: 8 * time.Hour})
+	l.pass(l.now.Add(90 * time.Minute))
+	reserved := l.job(2, work.Spec{Tenant: "b"})
+	wide := l.job(3, work.Spec{})
+	first, _ := l.e.Explain(reserved.ID)
+	second, _ := l.e.Explain(wide.ID)
+	if positions := l.e.Positions("p"); positions[reserved.ID] != 1 || positions[wide.ID] != 2 || first.Behind != (Behind{}) {
+		t.Errorf("the positions are %v, and the task with the reservation is behind %+v", positions, first.Behind)
+	}
+	l.says(second.Behind.Why, "were reserved")
+	l.step(Cancel{Task: running.ID})
+	l.expect(work.StateRunning, reserved)
+}
