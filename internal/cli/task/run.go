@@ -85,6 +85,9 @@ func (s *specFlags) read(c *cobra.Command, in io.Reader, command []string) (apit
 			return s.spec, cmdenv.Usage(err)
 		}
 	}
+	for _, list := range []*[]string{&s.after, &s.afterAny, &s.afterFailure, &s.afterEach} {
+		*list = rejoinIndices(*list)
+	}
 	if _, err := cmdenv.ParseRefs(slices.Concat(s.after, s.afterAny, s.afterFailure, s.afterEach)); err != nil {
 		return s.spec, err
 	}
@@ -168,6 +171,18 @@ func checkUTF8(spec apitype.TaskSpec) error {
 		return cmdenv.Usagef("the name of the current directory is not UTF-8: rename it, for example with convmv, or give another --dir")
 	}
 	return nil
+}
+
+// rejoinIndices restores references such as 12[4,5], which a list flag has split at the comma.
+func rejoinIndices(pieces []string) (refs []string) {
+	for _, piece := range pieces {
+		if last := len(refs) - 1; last >= 0 && strings.Count(refs[last], "[") > strings.Count(refs[last], "]") {
+			refs[last] += "," + piece
+		} else {
+			refs = append(refs, piece)
+		}
+	}
+	return refs
 }
 
 // resolveDependencies resolves the task's dependencies to IDs.
