@@ -62,14 +62,15 @@ func (j *Job) fetch(ctx context.Context) (string, error) {
 	return path, err
 }
 
-// progress writes a line for every 128 MiB.
+// progress writes a line for every hundredth of the total, in steps of 1 to 128 MiB.
 type progress struct {
 	total int64
 	done  atomic.Int64
 }
 
 func (p *progress) Write(b []byte) (int, error) {
-	if done := p.done.Add(int64(len(b))); done%(128<<20) <= int64(len(b)) {
+	step := min(max(p.total/100, 1<<20), 128<<20)
+	if done := p.done.Add(int64(len(b))); done%step <= int64(len(b)) {
 		fmt.Fprintf(os.Stdout, "downloaded %d of %d MiB\n", done>>20, p.total>>20)
 	}
 	return len(b), nil
