@@ -126,7 +126,12 @@ func TestAdminActs(t *testing.T) {
 	b.click("[data-key=cordon-0]")
 	b.accepts("gpus", "all", "action", "drain")
 	p.reach(running, "queued")
-	ok(t, p.admin.DeleteModel(t.Context(), "org/m"))
+	b.visit("/models")
+	b.click("[data-key='model-org/m']")
+	b.click("[data-key=removemodel]")
+	b.accepts()
+	b.sees("No models yet")
+	b.ignoreErrors("404") // The model's page may ask for it once more.
 	b.checkConsole()
 }
 

@@ -1,7 +1,7 @@
 // A model's page: its state and requests, and for operators its log and its revisions.
 import { el, fill, link } from './dom.js';
 import { logView } from './logview.js';
-import { actionButton, modelButtons, modelPath, modelState } from './modelactions.js';
+import { actionButton, modelButtons, modelPath, modelState, removeButton } from './modelactions.js';
 import { exampleRequest } from './modelconnect.js';
 import { goodShare, requestTable, ttft } from './modelrequests.js';
 import { call } from './net.js';
@@ -29,7 +29,7 @@ export function model(root, store, at) {
     }
     const requests = (activity.requests ?? []).filter((request) => request.model === shown.id);
     redraw(at.title, el('span', { class: 'clip', title: shown.id }, shown.id), ' ', modelState(shown));
-    redraw(at.tools, modelButtons(shown, page));
+    redraw(at.tools, modelButtons(shown, page), removeButton(shown, page));
     redraw(above, notes(shown).map((text) => el('p', { class: 'note' }, text)), summary(shown, requests));
     redraw(main, card('Call it', codeBlock(exampleRequest('curl', shown.id), 'shell'), el('p', null, link('/keys', null, 'Create an API key'))), transitionsCard(shown));
     redraw(beside, revisionsCard(shown, page), detailsCard(shown));

@@ -2,7 +2,7 @@
 import { sure } from './dialog.js';
 import { el, link } from './dom.js';
 import { call } from './net.js';
-import { address } from './place.js';
+import { address, go } from './place.js';
 import { mayRun, maySubmit } from './roles.js';
 import { badge } from './widgets.js';
 
@@ -39,4 +39,17 @@ export function modelButtons(model, page) {
         warning: 'Its running requests finish. The next request waits for a cold start.' }),
     ],
   ];
+}
+
+// removeButton is for a model's own page, which it leaves once the model is gone.
+export function removeButton(model, page) {
+  return mayRun(page.store.self) && !model.fixed && el('button', { class: 'danger', 'data-key': 'removemodel', onclick: async () => {
+    if (!await sure(`Remove ${model.id}`, 'Requests for it then fail, and its settings are lost. Its files stay.', 'Remove it', { danger: true })) return;
+    try {
+      await call(modelPath(model.id), { method: 'DELETE' });
+      go('/models');
+    } catch (error) {
+      page.refusal.textContent = error.message;
+    }
+  } }, 'Remove');
 }
