@@ -229,7 +229,7 @@ func (m *Model) firstProbe(clientRoute string) engine.Inference {
 	case m.Previous != nil:
 		q.Route = cmp.Or(engine.RouteOf(m.Previous.Kind), m.Previous.AnsweredRoute, clientRoute)
 		q.Required = q.Route != ""
-	case m.ListedKind == apitype.KindReranking:
+	case m.ListedKind == apitype.KindReranking, m.ListedKind == apitype.KindEmbedding: // It may answer on an earlier route too.
 		q.Route = engine.RouteOf(m.ListedKind)
 	}
 	return q
