@@ -68,7 +68,10 @@ func Open(c config.Config, log *slog.Logger) (*Access, error) {
 // none. It changes nothing.
 func Check(c config.Config) error {
 	a := &Access{config: c, log: slog.New(slog.DiscardHandler)}
-	_, keyErr := journalCipher(c.Journal)
+	var keyErr error
+	if c.Journal.Shared() { // A local journal does not use the key.
+		_, keyErr = journalCipher(c.Journal)
+	}
 	err := a.loadCertificates()
 	if addr, resolveErr := net.ResolveTCPAddr("tcp", c.Server.Listen); err == nil && resolveErr == nil {
 		err = a.CheckListenAddr(addr)

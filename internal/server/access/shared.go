@@ -35,7 +35,7 @@ func SharedSecrets(c config.Config, j journal.Journal) (secrets.Store, error) {
 
 // journalCipher reads the key of a shared journal's files. It returns nil if there is none.
 func journalCipher(j config.Journal) (aead cipher.AEAD, err error) {
-	if j.Shared() && j.EncryptionKeyFile != "" {
+	if j.EncryptionKeyFile != "" {
 		b, err := os.ReadFile(j.EncryptionKeyFile)
 		text := strings.TrimSpace(string(b))
 		if err != nil || len(text) < 32 {
