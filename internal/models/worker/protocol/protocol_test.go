@@ -57,6 +57,13 @@ var (
 	reportWithTerm = strings.Replace(strings.TrimSuffix(report4, "}"), `"copies_once"`, `"inherited":1,"copies_once"`, 1) + `,"term":"t"}`
 )
 
+// Or those for a model's kind and its lost files.
+var (
+	wantWithKind = strings.NewReplacer(`"probe":`, `"download":{"path":"/p","job":"j"},"probe":`,
+		`"unproven"`, `"required":true,"unproven"`).Replace(wantWithTerm)
+	reportWithKind = strings.Replace(reportWithTerm, `"answered":true,"failure":"w"`, `"answered":true,"failure":"w","route":"/r","context_tokens":1`, 1)
+)
+
 func TestEncodedForm(t *testing.T) {
 	for _, c := range []struct {
 		line    string
@@ -68,7 +75,8 @@ func TestEncodedForm(t *testing.T) {
 		{want2, &DesiredState{}, false}, {report2, &Report{}, false},
 		{want3, &DesiredState{}, false}, {report3, &Report{}, false},
 		{want4, &DesiredState{}, false}, {report4, &Report{}, false},
-		{wantWithTerm, &DesiredState{}, true}, {reportWithTerm, &Report{}, true},
+		{wantWithTerm, &DesiredState{}, false}, {reportWithTerm, &Report{}, false},
+		{wantWithKind, &DesiredState{}, true}, {reportWithKind, &Report{}, true},
 		{`{"usage":"m","kv":0.5,"waiting":1,"queries":3,"hits":2}`, &Usage{}, true},
 	} {
 		if err := json.Unmarshal([]byte(c.line), c.message); err != nil {
