@@ -174,6 +174,7 @@ func (d *drawnLab) split() (good float64, delay time.Duration) {
 // the full size, and GPUPOOL_SEED selects other labs.
 func TestNeverWorseThanSplit(t *testing.T) {
 	t.Parallel()
+	const judgedLabs = 8 // Each of these must be within the limits, or be a known failure.
 	labs := uint64(3)
 	if !testing.Short() {
 		hosttest.Long(t)
@@ -198,15 +199,22 @@ func TestNeverWorseThanSplit(t *testing.T) {
 			t.Logf("seed %d, no split runs its jobs: %.1f %% good, delay %.1f h: %s", seed, 100*good, delay.Hours(), d.text)
 			continue
 		}
-		verdict := "WORSE"
+		verdict, violation := "within", ""
 		if compared++; good >= splitGood-0.03 && delay <= splitDelay*11/10 {
-			verdict, within = "within", within+1
+			within++
+		} else {
+			verdict = "WORSE"
+			violation = fmt.Sprintf("worse than the split: %.1f %% good, and a delay of %.1f h against %.1f",
+				100*good, delay.Hours(), splitDelay.Hours())
+		}
+		if seed < judgedLabs {
+			judge(t, seed, violation, d.text)
 		}
 		t.Logf("seed %d %s: %.1f / %.1f %% good, delay %.1f / %.1f h, floor %d / %s",
 			seed, verdict, 100*good, 100*splitGood, delay.Hours(), splitDelay.Hours(), floor, d.text)
 	}
 	t.Logf("%d of %d labs are within 3 points of good requests and 10 %% of job delay", within, compared)
-	if compared-within > max(compared/20, min(compared/8, 1)) { // One of eight can be the one of twenty.
+	if first+labs > judgedLabs && compared-within > max(compared/20, min(compared/8, 1)) { // One of eight can be the one of twenty.
 		t.Error("want 19 of 20")
 	}
 }
