@@ -1815,6 +1815,9 @@ components:
           description: Predicted share of good requests on needed_gpus, apart from misses that GPUs cannot prevent
           format: double
           type: number
+        held_because:
+          description: Why held_gpus exceeds needed_gpus, as a clause for people to read
+          type: string
         held_gpus:
           description: GPUs of their workers
           format: double
