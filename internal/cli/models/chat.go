@@ -135,7 +135,7 @@ func (c *chat) ask(ctx context.Context, prompt string) error {
 	out := answerPrinter{out: c.Out, notes: c.Err, onFirst: stopReports}
 	err = out.print(body)
 	if answer := out.answer.String(); answer != "" {
-		c.messages = append(messages, chatMessage{"assistant", answer})
+		c.messages = slices.Concat(messages, []chatMessage{{"assistant", answer}})
 	}
 	return plainError(ctx, err)
 }

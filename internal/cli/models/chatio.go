@@ -140,11 +140,10 @@ func (e lineEditor) read(ctx context.Context) (string, error) {
 	var lines []string
 	done := make(chan error, 1)
 	go func() {
-		defer close(done)
-		defer e.SetPrompt(chatPrompt)
 		for {
 			line, err := e.ReadLine()
 			if lines = append(lines, line); !errors.Is(err, term.ErrPasteIndicator) {
+				e.SetPrompt(chatPrompt)
 				done <- err
 				return
 			}
@@ -155,7 +154,6 @@ func (e lineEditor) read(ctx context.Context) (string, error) {
 	case <-ctx.Done():
 		return "", ctx.Err()
 	case err := <-done:
-		<-done
 		if errors.Is(err, io.EOF) {
 			fmt.Fprint(e.echo, "\r\n") // The shell's prompt gets a line of its own.
 		}

@@ -143,8 +143,8 @@ func findDownloads(ctx context.Context, api *client.Client) ([]download, error) 
 	}
 	all, seen := []download{}, map[string]bool{}
 	for _, cache := range slices.Compact(slices.Sorted(slices.Values(caches))) {
-		if real, err := filepath.EvalSymlinks(cache); err == nil && cache != "" && !seen[real] {
-			seen[real] = true
+		if resolved, err := filepath.EvalSymlinks(cache); err == nil && cache != "" && !seen[resolved] {
+			seen[resolved] = true
 			for _, entry := range hub.Scan(cache) {
 				if d := describeDownload(entry, uses); len(d.UsedBy) > 0 || entry.HasOwnFiles() {
 					all = append(all, d)

@@ -119,7 +119,7 @@ func (es *estimator) addQueueAtLimits(sim *simulation, simulated []queuedTask) (
 			others = append(others, bounded)
 		}
 	}
-	sim.queue = append(reserved, others...)
+	sim.queue = slices.Concat(reserved, others)
 	return unbounded
 }
 

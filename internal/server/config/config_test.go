@@ -37,7 +37,7 @@ func TestExampleAgrees(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if !reflect.DeepEqual(c, Default()) {
+	if !reflect.DeepEqual(c, Default()) { //nolint:govet // Neither has a refused entry, so no errors are compared.
 		t.Errorf("the example gives %+v, an empty file %+v", c, Default())
 	}
 	lists := "\n" + examplePool + exampleModel

@@ -19,7 +19,7 @@ const TestSystemSocket = "GPUPOOL_TEST_SYSTEM_SOCKET"
 // stopped leaves its socket behind; see Listens.
 func FindSystemSocket() string {
 	path := cmp.Or(os.Getenv(TestSystemSocket), SystemSocket)
-	if _, err := os.Stat(path); err != nil && !errors.Is(err, fs.ErrPermission) {
+	if _, err := os.Stat(path); err != nil && !errors.Is(err, fs.ErrPermission) { //nolint:gosec // The caller names its own socket.
 		return ""
 	}
 	return path

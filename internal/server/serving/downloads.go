@@ -84,10 +84,11 @@ func (rs *resolver) fileUse(def catalog.Definition, known map[string][]string) (
 	if def.LacksCommand() || def.Source != "" && def.Prepared.Expired && def.SourcePath == "" { // It is being downloaded.
 		words = append(words, def.Source)
 	}
-	text := strings.Join(words, " ")
+	texts := slices.Clone(words)
 	for _, t := range rs.openTexts(def.Captured) {
-		text += " " + string(t.Content)
+		texts = append(texts, string(t.Content))
 	}
+	text := strings.Join(texts, " ")
 	words = append(words, strings.FieldsFunc(text, func(r rune) bool { return unicode.IsSpace(r) || strings.ContainsRune(`=,;'"`+"`(){}[]", r) })...)
 	for _, word := range words {
 		isOwnName := word == def.Name && def.Source != "" // It is the value of --served-model-name.

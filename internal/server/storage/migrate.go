@@ -98,7 +98,7 @@ func CheckMove(ctx context.Context, old, next config.Config) error {
 	}
 	j, err := redis.Open(ctx, o)
 	if err != nil && old.Journal == next.Journal {
-		return nil //nolint:nilerr // An outage of Redis must not block an upgrade that leaves it alone.
+		return nil // An outage of Redis must not block an upgrade that leaves it alone.
 	} else if err != nil {
 		return err
 	}

@@ -108,7 +108,7 @@ func TestKubernetesFromRelease(t *testing.T) {
 			"bash", release07, tree, filepath.Join(c.real.Scratch, "gpupool"))
 		build.Dir = hosttest.RepoRoot(t)
 		harness.Run(build).OK(t)
-		c.helm("install", "gpupool", filepath.Join(tree, "deploy/kubernetes"), "-f", c.writeValues(nodetest.Python), "--set", "image="+nodetest.OldGpupool)
+		c.helm("install", "gpupool", filepath.Join(tree, "deploy", "kubernetes"), "-f", c.writeValues(nodetest.Python), "--set", "image="+nodetest.OldGpupool)
 	})
 	const guide = "## Upgrade and roll back"
 	upgrade := func() { c.deploy(nodetest.Python); c.awaitImage(nodetest.Gpupool) }
