@@ -157,7 +157,7 @@ func TestUnixUsersAreIsolated(t *testing.T) {
 		t.Errorf("eve should see bob's slice but not his task:\n%s", output)
 	}
 	m.wantFailure("eve", "gpupool logs "+task, "not found")
-	m.wantFailure("eve", "gpupool show "+task, "not found")
+	m.wantFailure("eve", "gpupool show "+task, "belongs to bob")
 	m.wantFailure("eve", "gpupool cancel "+task, "not found")
 	m.wantFailure("eve", "gpupool run --tenant bob id", "cannot submit for tenant bob")
 	m.wantFailure("eve", "kill "+pid, "")
@@ -181,12 +181,12 @@ func TestUnixUsersAreIsolated(t *testing.T) {
 		t.Errorf("the newer program is not started: %s", output)
 	}
 	m.root("kill -0 " + pid)
-	m.mustRun("bob", "gpupool cancel "+task)
-	harness.Until(t.Context(), t, "only the environment of eve's failed task is kept, for a rerun", func() bool {
-		left, err := filepath.Glob(data + "/secrets/*/.shell-*")
-		harness.Must(t, err)
-		return len(left) == 1 && strings.Contains(left[0], "/eve/")
-	})
+	m.mustRun("bob", "gpupool cancel --wait "+task)
+	for _, user := range []string{"bob", "eve"} {
+		if kept, _ := filepath.Glob(data + "/secrets/" + user + "/.shell-*"); len(kept) == 0 {
+			t.Errorf("the environment of %s's ended task is not kept for a rerun", user)
+		}
+	}
 	m.root("gpupool service remove")
 	m.wantFailure("ann", "gpupool ps", "sudo gpupool service install")
 }

@@ -103,8 +103,9 @@ func TestModelAlertsAndDashboards(t *testing.T) {
 	s.Start()
 	s.client = s.Ready(ctx)
 	s.startMonitoring(ctx)
-	_, err := s.client.PutModel(ctx, apitype.ModelSpec{Name: "model-0", Engine: "llama.cpp", FirstToken: "1ms", NextToken: "1ms",
-		Command: []string{program, "-m", file, "--port", "$PORT"}})
+	served := apitype.ModelSpec{Name: "model-0", Engine: "llama.cpp", FirstToken: "1ms", NextToken: "1ms",
+		Command: []string{program, "-m", file, "--port", "$PORT"}}
+	_, err := s.client.PutModel(ctx, served)
 	harness.Must(t, err)
 	loadCtx, end := context.WithCancel(ctx)
 	var requests sync.WaitGroup
@@ -127,6 +128,10 @@ func TestModelAlertsAndDashboards(t *testing.T) {
 	defer requests.Wait()
 	defer end()
 	_, err = s.client.MakeToken(ctx, apitype.TokenSpec{Role: "inference", ExpiresIn: "24h"})
+	harness.Must(t, err)
+	s.awaitFiring("GpupoolModelsLate") // It has answered, so a change is a rollout.
+	served.Command = append(served.Command, "--no-such-flag")
+	_, err = s.client.PutModel(ctx, served)
 	harness.Must(t, err)
 	s.awaitFiring(strings.Fields(modelAlerts)...)
 	s.checkDashboards(ctx, modelsBoard, "savings.json")
