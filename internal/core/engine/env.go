@@ -199,7 +199,7 @@ func (en *env) latestReleaseTime(t *Task) work.Time {
 	if t.RunTimeLimit() == 0 || t.Spec.IsExternalLease() {
 		return never
 	}
-	return cmp.Or(t.RunDeadline(), en.now.Add(t.limitLeft())).Add(en.grace(t))
+	return cmp.Or(t.RunDeadline(), t.deadlineFrom(en.now)).Add(en.grace(t))
 }
 
 // gpuMemory is the GPU memory that a task was measured to use, or else all that it holds, in MiB.

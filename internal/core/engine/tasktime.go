@@ -104,6 +104,11 @@ func (t *Task) RunDeadline() work.Time {
 	} else if !t.IsRunning() {
 		return 0
 	}
+	return t.deadlineFrom(since)
+}
+
+// deadlineFrom is when a task reaches its time limit if it runs from a time on, or 0.
+func (t *Task) deadlineFrom(since work.Time) work.Time {
 	switch {
 	case t.RunTimeLimit() == 0:
 		return 0
