@@ -72,8 +72,8 @@ func (a *app) tokenSet() *cobra.Command {
 	c := &cobra.Command{
 		Use:     "set TOKEN",
 		Args:    cobra.ExactArgs(1),
-		Short:   "Change the models and limits of an inference key",
-		Example: "  gpupool tokens set 3f0a9c21d4 --models chat,code --requests-per-minute 60",
+		Short:   "Change the models and limits of an inference key, by ID or unique name",
+		Example: "  gpupool tokens set wiki --models chat,code --requests-per-minute 60",
 	}
 	f := c.Flags()
 	c.RunE = a.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
@@ -90,7 +90,11 @@ func (a *app) tokenSet() *cobra.Command {
 		if u == (apitype.TokenUpdate{}) {
 			return cmdenv.Usagef("nothing to change: give --models, --requests-per-minute or --tokens-per-minute")
 		}
-		t, err := api.UpdateToken(ctx, args[0], u)
+		ids, err := tokenIDs(ctx, api, args[0])
+		if err != nil {
+			return err
+		}
+		t, err := api.UpdateToken(ctx, ids[0], u)
 		if err != nil {
 			return err
 		}

@@ -33,14 +33,18 @@ func (a *app) tokensCmd() *cobra.Command {
 			return api.Tokens(ctx)
 		}, a.tokenTable),
 	}
-	c.AddCommand(a.tokenCreate(), a.tokenSet(), a.tokenRotate(), cmdenv.RemoveCmd("TOKEN...", "Revoke tokens", cobra.MinimumNArgs(1),
+	c.AddCommand(a.tokenCreate(), a.tokenSet(), a.tokenRotate(), cmdenv.RemoveCmd("TOKEN...", "Revoke tokens, by ID or unique name", cobra.MinimumNArgs(1),
 		a.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
-			for _, id := range args {
+			ids, err := tokenIDs(ctx, api, args...)
+			if err != nil {
+				return err
+			}
+			for _, id := range ids {
 				if err := api.RevokeToken(ctx, id); err != nil {
 					return err
 				}
 			}
-			return a.PrintResult(map[string][]string{"removed": args}, "revoked: %s", strings.Join(args, ", "))
+			return a.PrintResult(map[string][]string{"removed": ids}, "revoked: %s", strings.Join(ids, ", "))
 		})))
 	return c
 }
@@ -175,7 +179,11 @@ in the server's data directory, whose file is rewritten.`,
 			if err := expandDays(&r.ExpiresIn, &r.Overlap); err != nil {
 				return err
 			}
-			t, err := api.RotateToken(ctx, args[0], r)
+			ids, err := tokenIDs(ctx, api, args[0])
+			if err != nil {
+				return err
+			}
+			t, err := api.RotateToken(ctx, ids[0], r)
 			if err != nil {
 				return err
 			}
