@@ -50,7 +50,7 @@ func (s *Server) apply(ctx context.Context, c config.Config) error {
 		return errors.Join(err, rollbackErr)
 	}
 	s.opts.Log.Info("reloaded the tenants and models of the configuration file",
-		"tenants", len(c.Tenants), "changed", changed, "removed", removed)
+		"tenants", len(c.Tenants), "changed_models", changed, "removed_models", removed)
 	return nil
 }
 
@@ -90,13 +90,27 @@ func (s *Server) configureTenants(ctx context.Context, l *loop.Loop) error {
 			}
 		}
 	}
+	before := l.Auth().Tenants
 	_, err := l.Apply(ctx, engine.ConfigureTenants{
 		Tenants:       tenants,
 		UserLimitGPUs: s.opts.Config.Auth.Users.LimitGPUs,
 		Refused:       slices.Sorted(maps.Keys(c.Refused.In("tenants"))),
 	})
-	if warning := api.MissedByDefaults(l); err == nil && warning != "" {
+	if err != nil {
+		return err
+	}
+	if warning := api.MissedByDefaults(l); warning != "" {
 		s.opts.Log.Warn(warning)
 	}
-	return err
+	if dropped := droppedFromFile(before, l.Auth().Tenants); len(dropped) > 0 {
+		s.opts.Log.Warn("these tenants are no longer in the configuration, so they now have the default quotas, or none", "tenants", dropped)
+	}
+	return nil
+}
+
+// droppedFromFile names the tenants whose quotas came from the configuration file, and no longer do.
+func droppedFromFile(before, after map[string]work.Tenant) []string {
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(before)), func(name string) bool {
+		return before[name].Source != work.FromConfig || after[name].Source == work.FromConfig
+	})
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"maps"
+	"math"
 	"slices"
 	"strings"
 
@@ -33,25 +34,41 @@ func QuotaWarnings(l *loop.Loop, tenants []work.Tenant) (out []string) {
 				t.Name, abbreviate(known), abbreviate(people.Logins())))
 		}
 	}
-	return slices.Concat(out, sparedByLimits(l, tenants), guaranteesBeyondGPUs(l, tenants))
+	return slices.Concat(out, beyondLimits(l, tenants), guaranteesBeyondGPUs(l, tenants))
 }
 
-// sparedByLimits names the tenants that already hold more than their new limits allow.
-func sparedByLimits(l *loop.Loop, tenants []work.Tenant) (out []string) {
+// beyondLimits names the tenants that already hold more than their new limits allow, and the queued tasks that those
+// limits would never let start.
+func beyondLimits(l *loop.Loop, tenants []work.Tenant) (out []string) {
 	byName := map[string]work.Tenant{}
 	for _, t := range tenants {
 		byName[t.Name] = t
 	}
 	for _, now := range l.Tenants(query.Scope{All: true}, "") {
 		t := byName[now.Name]
-		limit, limited := t.LimitModels[work.AnyModel]
-		overGPUs := t.LimitGPUs > 0 && now.HeldGPUs > t.LimitGPUs || limited && now.HeldGPUs > limit
-		if overGPUs || t.MaxRunning > 0 && now.Running > t.MaxRunning {
+		limit := gpuLimit(t)
+		if now.HeldGPUs > limit || t.MaxRunning > 0 && now.Running > t.MaxRunning {
 			out = append(out, fmt.Sprintf("tenant %s holds %g GPUs in %d tasks, which is above its limit: they keep running, and new tasks wait",
 				now.Name, now.HeldGPUs, now.Running))
 		}
+		if now.Waiting == 0 || math.IsInf(limit, 1) {
+			continue
+		}
+		if tasks := l.QueuedAbove(now.Name, limit); len(tasks) > 0 {
+			out = append(out, fmt.Sprintf("these queued tasks of tenant %s each need more than its limit of %g GPUs, and wait until it is raised: %s",
+				now.Name, limit, abbreviate(tasks)))
+		}
 	}
 	return out
+}
+
+// gpuLimit is a tenant's limit on GPUs of all models together. It is infinite if there is none.
+func gpuLimit(t work.Tenant) float64 {
+	limit := cmp.Or(t.LimitGPUs, math.Inf(1))
+	if anyModel, ok := t.LimitModels[work.AnyModel]; ok {
+		return min(limit, anyModel)
+	}
+	return limit
 }
 
 func guaranteesBeyondGPUs(l *loop.Loop, tenants []work.Tenant) (out []string) {
@@ -105,7 +122,7 @@ func reachOfDefaults(l *loop.Loop, defaults work.Tenant) (out []string) {
 		slices.Sort(own)
 		out = append(out, "these tenants keep their own quotas: "+abbreviate(own))
 	}
-	return append(out, sparedByLimits(l, followers)...)
+	return append(out, beyondLimits(l, followers)...)
 }
 
 func abbreviate(names []string) string {
