@@ -120,6 +120,14 @@ build_basics() {
   echo "$modules $operators" >"$built/built"
 }
 
+# fetch_gateway_api copies the HTTPRoute CRD from the Gateway API release that KubeRay requires.
+fetch_gateway_api() (
+  [[ ! -f $built/httproutes.yaml ]] || return 0
+  cd tools/operators
+  go mod download sigs.k8s.io/gateway-api
+  install -m 644 "$(module sigs.k8s.io/gateway-api)/config/crd/standard/gateway.networking.k8s.io_httproutes.yaml" "$built/httproutes.yaml"
+)
+
 build_source() {
   local version major minor name v=k8s.io/component-base/version
   version=$(go list -modfile=tools/kubernetes.mod -m -f '{{.Version}}' k8s.io/kubernetes)
@@ -161,4 +169,5 @@ from_conda tools kubernetes-client=1.33 kubernetes-helm=4.2.0
 from_debian containerd runc containernetworking-plugins busybox-static
 upgrade_containerd
 build_basics
+fetch_gateway_api
 for word in "$@"; do "build_$word"; done

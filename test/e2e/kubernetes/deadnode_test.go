@@ -70,6 +70,9 @@ func TestKubernetesDeadNode(t *testing.T) {
 	c.until("Kubernetes notices", func() bool {
 		return strings.Contains(c.kubectl("get", "node", node.Name, "-o", "jsonpath={.spec.taints}"), "unreachable")
 	})
+	c.until("the node's GPUs are unreachable", func() bool {
+		return c.countGPUs(pool, func(g apitype.GPU) bool { return g.Host == node.Name && g.Health == apitype.HealthUnreachable }) == 2
+	})
 	if task, err := pool.Task(c.ctx, victim.Task); err != nil || task.State != "running" {
 		t.Errorf("the worker's pod has not been evicted, but its task is %s: %v", task.State, err)
 	}

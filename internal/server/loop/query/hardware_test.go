@@ -31,6 +31,24 @@ func TestInventory(t *testing.T) {
 	f.expect(`15`, f.NodeTypes()[0].CPUs)
 }
 
+func TestGPUsOfLostHostAreUnreachable(t *testing.T) {
+	hosts := []gpu.HostInfo{newHost("a", 2), newHost("b", 1)}
+	f := newFixture(t, hosts...)
+	f.apply(engine.SetGPUVerdict{GPU: 1, Action: gpu.VerdictCordon, By: "root"})
+	health := func() (all []string) {
+		for _, g := range f.GPUs(admin, GPUFilter{}, 0, 9) {
+			all = append(all, g.Health)
+		}
+		return all
+	}
+
+	f.apply(engine.Inventory{Site: "fake", Hosts: hosts[1:]})
+	f.expect(`["unreachable","cordoned","ok"],"its host does not report"`, health(), must(f.GPU(admin, "a0")).Why)
+	f.expect(`1,1`, len(f.GPUs(admin, GPUFilter{Health: "unreachable"}, 0, 9)), len(f.GPUs(admin, GPUFilter{Health: "ok"}, 0, 9)))
+	f.apply(engine.Inventory{Site: "fake", Hosts: hosts})
+	f.expect(`["ok","cordoned","ok"],""`, health(), must(f.GPU(admin, "a0")).Why)
+}
+
 func TestGPUVisibility(t *testing.T) {
 	host := newHost("a", 1)
 	f := newFixture(t, host)
