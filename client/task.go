@@ -279,3 +279,10 @@ func (c *Client) ReleaseLease(ctx context.Context, id uint64, epoch uint32) erro
 	}
 	return c.do(ctx, k, nil)
 }
+
+// RejectedPods lists the Kubernetes pods that have no task because they cannot be queued, such as those that fit on no
+// node. The list is up to five seconds old.
+func (c *Client) RejectedPods(ctx context.Context) ([]apitype.RejectedPods, error) {
+	all, err := fetch[apitype.RejectedPodsList](ctx, c, get("/v1/rejected-pods"))
+	return all.Items, err
+}

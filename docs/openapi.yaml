@@ -3055,6 +3055,41 @@ components:
         - code
         - message
       type: object
+    RejectedPods:
+      additionalProperties: false
+      properties:
+        name:
+          description: The name that their task would have
+          type: string
+        namespace:
+          type: string
+        pods:
+          format: int64
+          type: integer
+        pool:
+          type: string
+        reason:
+          type: string
+        tenant:
+          type: string
+      required:
+        - tenant
+        - namespace
+        - name
+        - pool
+        - pods
+        - reason
+      type: object
+    RejectedPodsList:
+      additionalProperties: false
+      properties:
+        items:
+          items:
+            $ref: "#/components/schemas/RejectedPods"
+          type: array
+      required:
+        - items
+      type: object
     Renewal:
       additionalProperties: false
       properties:
@@ -6595,6 +6630,25 @@ paths:
       summary: Show what a pool would allocate in dynamic mode
       tags:
         - pool
+  /v1/rejected-pods:
+    get:
+      operationId: rejected-pods
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/RejectedPodsList"
+          description: OK
+        default:
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/Problem"
+          description: Error
+      summary: List the Kubernetes pods that cannot be queued
+      tags:
+        - tasks
   /v1/report:
     get:
       description: Grouped by pool, tenant or day (UTC). A tenant sees only its own tasks. The last 400 days are retained.

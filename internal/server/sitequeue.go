@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/engine"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/server/config"
@@ -82,6 +83,22 @@ func (q siteQueue) Cancel(ctx context.Context, id work.TaskID) error {
 func (q siteQueue) SetNodeSets(ctx context.Context, sets map[string][]string) error {
 	_, err := q.Apply(ctx, engine.SetNodeSets{Sets: sets})
 	return err
+}
+
+// SetRejected implements site.Queue.
+func (q siteQueue) SetRejected(all []site.Rejected) {
+	var list []apitype.RejectedPods
+	for _, x := range all {
+		list = append(list, apitype.RejectedPods{
+			Tenant:    q.TenantOf(x.Namespace),
+			Namespace: x.Namespace,
+			Name:      x.Name,
+			Pool:      cmp.Or(x.Pool, q.defaultPool),
+			Pods:      x.Pods,
+			Reason:    x.Reason,
+		})
+	}
+	q.SetRejectedPods(list)
 }
 
 // Rebind implements site.PodSync.

@@ -48,6 +48,8 @@ type Queue interface {
 	Headroom(namespace string) (tenant string, milli int)
 	// SetNodeSets defines named sets of hosts. Call it before submitting requests that refer to them.
 	SetNodeSets(ctx context.Context, sets map[string][]string) error
+	// SetRejected replaces the list of workloads whose pods cannot be queued.
+	SetRejected(all []Rejected)
 
 	PodSync
 }
@@ -96,6 +98,14 @@ type Status struct {
 type Submitted struct {
 	Task work.TaskID
 	Err  error
+}
+
+// Rejected is a workload whose pods have no task, because they cannot be queued.
+type Rejected struct {
+	Namespace, Name string
+	Pool            string // empty for the default pool
+	Pods            int
+	Reason          string
 }
 
 // Adopted is the task of an external workload.

@@ -90,6 +90,7 @@ func (a *app) psCmd() *cobra.Command {
 			}
 			return a.Print(tasks, func(w io.Writer, wide bool) {
 				WriteTable(a.Env, w, tasks, wide, all)
+				mentionRejected(ctx, a.Err, api, q)
 				if len(states) == 0 && !all {
 					mentionExpired(ctx, a.Err, api, q)
 				}

@@ -13,7 +13,6 @@ import (
 
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
-	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 	"github.com/gpupool/gpupool/internal/cli/format"
 )
 
@@ -30,14 +29,20 @@ only your own tasks, by expected start, unless you give --everyone.`,
 			// --everyone defaults to true for a table, and to false for JSON and YAML.
 			q.Everyone = q.Everyone || (!a.Structured() && !c.Flags().Changed("everyone"))
 		},
-		RunE: cmdenv.Query(a.Env, func(ctx context.Context, api *client.Client, _ []string) ([]apitype.Task, error) {
+		RunE: a.WithClient(func(ctx context.Context, api *client.Client, _ []string) error {
 			// Ask for other users' tasks only over the local Unix socket (Here). A remote server hides them, and an
 			// older one rejects the option.
 			q.Everyone = q.Everyone && api.Here()
 			tasks, err := client.All(api.Tasks(ctx, q))
+			if err != nil {
+				return err
+			}
 			slices.SortStableFunc(tasks, byExpectedStart)
-			return tasks, err
-		}, a.queueTable),
+			return a.Print(tasks, func(w io.Writer, wide bool) {
+				a.queueTable(w, tasks, wide)
+				mentionRejected(ctx, a.Err, api, q)
+			})
+		}),
 	}
 	c.Flags().StringVar(&q.Tenant, "tenant", "", "only this tenant's tasks")
 	c.Flags().StringVar(&q.Pool, "pool", "", "only tasks in this pool")

@@ -40,6 +40,7 @@ var matrix = map[string]struct {
 	"explain-task":    {task("/explain"), "", 404, 200, 200, 200, 200, 200},
 	"task-use":        {task("/use"), "", 404, 200, 200, 200, 200, 200},
 	"task-overview":   {at("/v1/task-overview"), "", 200, 200, 200, 200, 200, 200},
+	"rejected-pods":   {at("/v1/rejected-pods"), "", 200, 200, 200, 200, 200, 200},
 	"next-gpu":        {at("/v1/next-gpu"), "", 200, 200, 200, 200, 200, 200},
 	"attach-task":     {task("/attach"), "", 404, 409, 409, 409, 409, 409}, // 409: authorized, but not a WebSocket
 	"exec-task":       {task("/exec"), "", 404, 409, 403, 403, 409, 409},

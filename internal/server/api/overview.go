@@ -18,6 +18,7 @@ func (s *taskAPI) overviewRoutes(g group) {
 	}, s.taskOverview)
 	register(g, op{id: "next-gpu", route: "GET /v1/next-gpu", summary: "Estimate when the caller would get one more GPU"}, s.nextGPU)
 	register(g, op{id: "task-use", route: "GET /v1/tasks/{id}/use", summary: "Show a task's GPU use over time"}, s.taskUse)
+	register(g, op{id: "rejected-pods", route: "GET /v1/rejected-pods", summary: "List the Kubernetes pods that cannot be queued"}, s.rejectedPods)
 }
 
 // queueScope is the caller's scope, with the others' unfinished tasks if it may see those.
@@ -44,4 +45,8 @@ func (s *taskAPI) nextGPU(ctx context.Context, in *struct {
 
 func (s *taskAPI) taskUse(ctx context.Context, in *IDPath) (*response[apitype.UseHistory], error) {
 	return respond(s.Loop.UseHistory(scopeOf(ctx), in.ID))
+}
+
+func (s *taskAPI) rejectedPods(ctx context.Context, _ *struct{}) (*response[apitype.RejectedPodsList], error) {
+	return respond(apitype.RejectedPodsList{Items: s.Loop.RejectedPods(scopeOf(ctx))}, nil)
 }

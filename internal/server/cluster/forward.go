@@ -95,6 +95,7 @@ func followerCanServe(r *http.Request) bool {
 	if r.Method != http.MethodGet && r.Method != http.MethodHead || // a write
 		apitype.OfModels(p) || strings.HasPrefix(p, "/v1/model-") || // inference, or the state of models
 		p == "/v1/report" || // it includes the models' GPU hours
+		p == "/v1/rejected-pods" || // only the leader watches the cluster
 		strings.HasPrefix(p, "/v1/leases") ||
 		p == "/auth/callback" { // it stores a sign-in link
 		return false

@@ -340,6 +340,13 @@ func TestKubernetesExplainsQueuedPods(t *testing.T) {
 		harness.Must(t, err)
 		return strings.Contains(string(text), "ahead of it: needs 1 whole GPU")
 	})
+	c.job("research", "huge", 1, 9, "exit", "0")
+	for _, command := range []string{"ps", "queue"} {
+		c.until(command+" lists the pod that can never fit", func() bool {
+			said, _ := c.gpupool(command)
+			return strings.Contains(said, "huge in namespace research") && strings.Contains(said, "can never fit")
+		})
+	}
 	_, err := c.Call(c.ctx, http.MethodDelete, webhook.ConfigurationPath, nil)
 	harness.Must(t, err)
 	c.until("no pod is gated", func() bool { _, wait := c.countPods("research"); return wait == 0 })

@@ -28,7 +28,8 @@ type State struct {
 	Rollouts *rollout.Controller
 	Use      usehistory.History // It has a lock of its own.
 
-	samples atomic.Pointer[map[sliceKey]apitype.Use]
+	samples      atomic.Pointer[map[sliceKey]apitype.Use]
+	rejectedPods atomic.Pointer[[]apitype.RejectedPods]
 }
 
 type sliceKey struct {
@@ -51,6 +52,7 @@ type Reader struct{ state *State }
 // NewReader returns the reader of a state.
 func NewReader(st *State) Reader {
 	st.SetSamples(nil)
+	st.rejectedPods.Store(new([]apitype.RejectedPods))
 	return Reader{st}
 }
 

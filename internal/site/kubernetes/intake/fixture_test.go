@@ -29,6 +29,7 @@ type recordingQueue struct {
 	specs      []work.Spec
 	calls      []string
 	maxMembers int // Larger gangs are rejected as impossible.
+	rejected   []site.Rejected
 	protected  map[work.TaskID]bool
 }
 
@@ -102,6 +103,7 @@ func (q *recordingQueue) PendingReasons([]work.TaskID) map[work.TaskID]string {
 }
 
 func (q *recordingQueue) Protect(_ context.Context, tasks map[work.TaskID]bool) { q.protected = tasks }
+func (q *recordingQueue) SetRejected(all []site.Rejected)                       { q.rejected = all }
 func (q *recordingQueue) Adopted() []site.Adopted                               { return slices.Clone(q.tasks) }
 func (*recordingQueue) NeedsCapacity(work.TaskID) bool                          { return true }
 func (*recordingQueue) Headroom(namespace string) (string, int)                 { return namespace, math.MaxInt }

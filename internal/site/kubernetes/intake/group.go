@@ -39,6 +39,7 @@ type group struct {
 
 	lastArrival      time.Time // when its latest pod was added
 	rejectedAt       time.Time // when the engine last rejected its submission
+	rejection        string    // why its unassigned pods cannot be queued; empty once a submission is accepted
 	submitSingly     bool      // queue the unassigned pods one by one, because they cannot be placed together
 	submitUndersized bool      // queue the unassigned pods although they are fewer than the gang size
 
@@ -305,7 +306,7 @@ func (in *Intake) nextTask(name string, g *group) (*podTask, work.Spec) {
 	inputs := in.Nodes.RequestInputsOf(pods)
 	s, err := in.taskSpecFor(name, g.Workload, size, pods...)
 	if err != nil {
-		in.recordRejection(pods, err)
+		in.recordRejection(g, pods, err)
 		return nil, s
 	}
 	// If the owner's previous task was stopped permanently, as by a time limit, its recreated pods must not start.
@@ -332,7 +333,7 @@ func (in *Intake) recordSubmission(task *podTask, err error) {
 	rejection, ok := errors.AsType[*work.Error](err)
 	g.exceedsCluster = ok && rejection.Code == work.CodeImpossible
 	tooLarge := task.Members > 1 && ok && (g.exceedsCluster || rejection.Code == work.CodeLimit)
-	g.rejectedAt = time.Time{}
+	g.rejectedAt, g.rejection = time.Time{}, ""
 	if err == nil {
 		task.nextDispatch = time.Now().Add(localWait)
 		in.Pods.Add(task.TaskPods)
@@ -355,13 +356,7 @@ func (in *Intake) recordSubmission(task *podTask, err error) {
 		g.unassigned = append(g.unassigned, pods...)
 		g.rejectedAt = time.Now()
 		in.retryPause += time.Duration(len(pods)) * retryPausePerPod
-		in.recordRejection(pods, err)
-	}
-}
-
-func (in *Intake) recordRejection(pods []*corev1.Pod, err error) {
-	for _, p := range pods {
-		in.recordOnce(podEvent{pod: p, text: "cannot be queued: " + err.Error(), warning: true})
+		in.recordRejection(g, pods, err)
 	}
 }
 

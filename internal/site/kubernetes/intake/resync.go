@@ -60,6 +60,7 @@ func (in *Intake) resync(ctx context.Context) {
 		clear(in.lastEvent) // Let unchanged Kubernetes events be recorded again.
 	}
 	in.pruneReplicaGroups()
+	in.reportRejected()
 }
 
 // detectMissedDeletions fetches the pods that the watch has not delivered since they were created or ungated. If such a

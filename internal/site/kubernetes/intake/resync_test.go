@@ -38,6 +38,8 @@ func (startingQueue) Adopted() []site.Adopted {
 	return []site.Adopted{{Task: 1, Name: "u 1 ", Members: 1, Epoch: 1}}
 }
 
+func (startingQueue) SetRejected([]site.Rejected) {}
+
 func (s startingQueue) Cancel(_ context.Context, id work.TaskID) error {
 	s.cancelled <- id
 	return nil
@@ -107,6 +109,8 @@ func (e *fullQueue) Submit(_ context.Context, all []work.Spec) []site.Submitted 
 }
 
 func (*fullQueue) PendingReasons([]work.TaskID) map[work.TaskID]string { return nil }
+
+func (*fullQueue) SetRejected([]site.Rejected) {}
 
 // The owner is read once for all its pods, and rejected pods are retried with a backoff.
 func TestResyncIsCheapForLargeOwners(t *testing.T) {
