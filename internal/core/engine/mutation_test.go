@@ -278,6 +278,30 @@ func bounded(m mutator) mutator {
 	}
 }
 
+// reportingHistories has the history that last reported each bug that few histories show, counted from 1. The search
+// begins there. A stale entry only costs time: copy the new number from the test's log.
+func reportingHistories() map[string]uint64 {
+	return map[string]uint64{
+		"host changes do not invalidate the cache":        188,
+		"a tenant reclaims more than its quota":           39,
+		"the reservation loses its victims":               138,
+		"the task stays on a host with too few GPUs":      72,
+		"an external lease holder is not notified":        36,
+		"a plan outlives its lease":                       22,
+		"a resize continues while the lease closes":       104,
+		"a shrink frees capacity before it completes":     42,
+		"MinRuntime is ignored":                           183,
+		"another tenant's quota is ignored":               490,
+		"a requeue clears the start time":                 178,
+		"a non-preemptible task gets a parked task's GPU": 44,
+		"a reserved GPU is released":                      244,
+		"LimitGPUs is ignored":                            52,
+		"a share is placed on another tenant's GPU":       46,
+		"placement ignores bookings":                      37,
+		"disabling the setting has no effect":             195,
+	}
+}
+
 // TestPlantedBugs shows for each invariant that the checks report its bug.
 func TestPlantedBugs(t *testing.T) {
 	hosttest.Long(t)
@@ -287,7 +311,10 @@ func TestPlantedBugs(t *testing.T) {
 		t.Run(strings.ReplaceAll(x.invariant+": "+x.bug, " ", "_"), func(t *testing.T) {
 			t.Parallel()
 			other := ""
-			for seed := range uint64(most) {
+			first := max(reportingHistories()[x.bug], 1) - 1
+			for i := range uint64(most) {
+				n := (first + i) % most
+				seed := n
 				if resizing { // where that happens
 					seed = 4*seed + 1
 				}
@@ -296,7 +323,7 @@ func TestPlantedBugs(t *testing.T) {
 					continue
 				}
 				if strings.Contains(err.Error(), x.want) {
-					t.Logf("reported by history %d of %d: %.200s", seed+1, most, err)
+					t.Logf("reported by history %d of %d: %.200s", n+1, most, err)
 					return
 				}
 				other = err.Error()
