@@ -144,15 +144,18 @@ func (ex *explainer) whyWaiting(t *Task) work.Reason {
 	if i := slices.IndexFunc(suspended, func(x *Reservation) bool { return x.Task != t.ID }); i >= 0 && ex.cluster.Find(q) != nil {
 		reservation := suspended[i]
 		owner := ex.tasks[reservation.Task]
-		return work.WaitTurn.Reasonf("it would fit now, but the free GPUs are reserved for %s (%s priority, "+
-			"start %s) and this task might delay it: with a --max-runtime that ends before then, it could backfill",
-			ex.nameFor(owner, t), owner.Spec.Priority, ex.describeETA(reservation))
+		start, remedy := ex.describeStart(reservation), "a --max-runtime that ends before then"
+		if start == "" {
+			remedy = "a short --max-runtime"
+		}
+		return work.WaitTurn.Reasonf("it would fit now, but the free GPUs are reserved for %s (%s priority%s) "+
+			"and this task might delay it: with %s, it could backfill", ex.nameFor(owner, t), owner.Spec.Priority, start, remedy)
 	}
 
 	reason := ex.cluster.WhyNoFit(p.Name, t.Tenant(), r)
 	if own := t.Reservation(); own != nil {
 		reason.Code = work.WaitOwnReservation
-		reason.Msg += "; GPUs are reserved for it as they become free, start " + ex.describeETA(own)
+		reason.Msg += "; GPUs are reserved for it as they become free" + ex.describeStart(own)
 	}
 	reason.Msg += ex.inventory.UnavailableNote(p.Name)
 	return reason
@@ -293,18 +296,21 @@ func (ex *explainer) unknownStateNote(l *Lease) string {
 	return ""
 }
 
-func (ex *explainer) describeETA(r *Reservation) string {
-	at := r.ExpectedAt(ex.now)
-	if at == 0 || at <= ex.now && ex.placer.oversized(ex.tasks[r.Task]) { // Nobody knows when the models will pause.
-		return "time unknown"
+// describeStart is a clause that says when a reservation's GPUs will be free. It is empty if that is unknown: the task
+// may still have an estimate, because other GPUs can be free sooner.
+func (ex *explainer) describeStart(r *Reservation) string {
+	switch at := r.ExpectedAt(ex.now); {
+	case at == 0:
+		return ""
+	case at <= ex.now && ex.placer.oversized(ex.tasks[r.Task]):
+		return ", start when the models have a pause"
+	case at <= ex.now:
+		return ", start expected at any moment"
+	case ex.estimator.awaitsLimit(r):
+		return ", start when tasks end whose time limits last until " + truncateToMinute(at).Text()
+	default:
+		return ", start expected at about " + truncateToMinute(at).Text()
 	}
-	if at <= ex.now {
-		return "expected at any moment"
-	}
-	if ex.estimator.awaitsLimit(r) {
-		return "when tasks end whose time limits last until " + truncateToMinute(at).Text()
-	}
-	return "expected at about " + truncateToMinute(at).Text()
 }
 
 // truncateToMinute rounds down, since an estimate to the second would be false precision.

@@ -105,6 +105,13 @@ func TestNewcomerIsNext(t *testing.T) {
 	}
 }
 
+// In this lab, other GPUs are free before the one that is reserved for the newcomer, and the wider job outranks it.
+func TestReservationStaysAheadOnOtherGPUs(t *testing.T) {
+	if outcome, err := drawNewcomer(5167, true).follow(true); outcome != "next" || err != nil {
+		t.Errorf("%s: %v", outcome, err)
+	}
+}
+
 var firstLab = flag.Uint64("first-lab", 0, "the seed of the first drawn lab")
 
 // follow runs the lab until the newcomer starts, and names the outcome.
@@ -124,7 +131,7 @@ func (d newcomerDraw) follow(widerJob bool) (outcome string, err error) {
 	// An earlier reservation can stand if its tenant holds little. The newcomer is told, and is next after it.
 	outcome = "next"
 	r := d.e.pools.all[0].backfillReservation()
-	if r != nil && r.Task < d.id && d.started[d.id] == 0 && !d.e.pools.goesBeforeSweep(d.e.tasks[d.id], d.e.tasks[r.Task]) {
+	if r != nil && r.Task < d.id && d.started[d.id] == 0 && !d.e.pools.takesOverFromSweep(d.e.tasks[d.id], d.e.tasks[r.Task]) {
 		outcome = "behind an earlier reservation"
 		if x, _ := d.e.Explain(d.id); !strings.Contains(x.Overtaking, "another task has") || x.Behind.Tasks == 0 {
 			return outcome, fmt.Errorf("it is told %q and %+v", x.Overtaking, x.Behind)
@@ -182,6 +189,23 @@ func TestGPUsDoNotIdleForNewcomerBehindEndlessTask(t *testing.T) {
 		l.expect(work.StateRunning, next)
 		x, _ := l.e.Explain(newcomer.ID)
 		l.says(x.Overtaking, "later tasks may pass it")
+	}
+}
+
+func TestRunningSweepDoesNotReserveEarly(t *testing.T) {
+	for queued, want := range map[int]bool{1: true, 2: true, 3: false} { // Its fair share is 4 GPUs.
+		l := newFloorLab(t, 8, work.Floor{})
+		l.job(1, work.Spec{Tenant: "b"})
+		for range 7 {
+			l.job(1, work.Spec{MaxRuntime: 8 * time.Hour})
+		}
+		first := l.job(2, work.Spec{Tenant: "b"})
+		for range queued - 1 {
+			l.job(2, work.Spec{Tenant: "b"})
+		}
+		if got := l.e.pools.reservesEarly(first); got != want {
+			t.Errorf("with %d tasks queued, it reserves early: %v", queued, got)
+		}
 	}
 }
 

@@ -64,39 +64,37 @@ func (o expectedOrder) withReservation() iter.Seq2[*Task, queue.Rank] {
 	}
 }
 
-// Behind says whose tasks a queued task waits behind. It is zero if the task is next.
+// Behind describes the largest group of tasks that are ahead of a queued task, of one tenant and for one reason. It is
+// zero if the task is next.
 type Behind struct {
-	Tenant string // the tenant with the most tasks ahead
-	Tasks  int    // that tenant's tasks ahead
+	Tenant string
+	Tasks  int
 	Why    string // a clause that follows "because"
 }
 
 // position counts the tasks that are expected to start before t, and says whose they mostly are.
 func (ex *explainer) position(t *Task) (ahead int, behind Behind) {
-	type tenantsTasks struct {
-		count int
-		first *Task
-		rank  queue.Rank
+	type rankedTask struct {
+		task *Task
+		rank queue.Rank
 	}
-	byTenant := map[string]tenantsTasks{}
+	var earlier []rankedTask
+	var ownRank queue.Rank
 	for other, rank := range ex.pools.expectedOrder(t.pool).withReservation() {
 		if other == t {
-			if most := byTenant[behind.Tenant]; ahead > 0 {
-				behind.Why = whyAhead(most.first, t, most.rank, rank)
-			}
+			ownRank = rank
 			break
 		}
-		ahead++
-		x := byTenant[other.Tenant()]
-		if x.count++; x.count == 1 {
-			x.first, x.rank = other, rank
-		}
-		byTenant[other.Tenant()] = x
-		if x.count > behind.Tasks {
-			behind = Behind{Tenant: other.Tenant(), Tasks: x.count}
+		earlier = append(earlier, rankedTask{other, rank})
+	}
+	sizes := map[Behind]int{}
+	for _, x := range earlier {
+		group := Behind{Tenant: x.task.Tenant(), Why: whyAhead(x.task, t, x.rank, ownRank)}
+		if sizes[group]++; sizes[group] > behind.Tasks {
+			behind = Behind{Tenant: group.Tenant, Tasks: sizes[group], Why: group.Why}
 		}
 	}
-	return ahead, behind
+	return len(earlier), behind
 }
 
 // whyAhead names what puts other before t.

@@ -189,3 +189,25 @@ func TestReservationIsShownFirst(t *testing.T) {
 	l.step(Cancel{Task: running.ID})
 	l.expect(work.StateRunning, reserved)
 }
+
+func TestBehindCountsOnlyTheTasksOfItsReason(t *testing.T) {
+	l := newFloorLab(t, 1, work.Floor{})
+	normal := work.Spec{Priority: work.Normal}
+	l.job(1, normal)
+	urgent := l.job(1, normal)
+	l.job(1, normal)
+	l.job(1, normal)
+	l.step(ChangeSpec{Task: urgent.ID, Priority: new(work.High), Operator: true})
+	if x, _ := l.e.Explain(l.job(1, normal).ID); x.Ahead != 3 || x.Behind.Tasks != 2 || !strings.Contains(x.Behind.Why, "queued earlier") {
+		t.Errorf("%d tasks are ahead, and it is behind %+v", x.Ahead, x.Behind)
+	}
+}
+
+// A reservation behind a task of unknown length has no time, but its task can have an estimate from other GPUs.
+func TestReasonDoesNotDenyTheEstimate(t *testing.T) {
+	d := drawNewcomer(5167, true)
+	x, _ := d.e.Explain(d.id)
+	if x.Start.Likely == 0 || !strings.HasSuffix(x.Reason.Msg, "as they become free") {
+		t.Errorf("its start is %+v, and its reason %q", x.Start, x.Reason.Msg)
+	}
+}

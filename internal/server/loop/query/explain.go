@@ -112,9 +112,9 @@ func describeBehind(scope Scope, x engine.Explanation) string {
 	}
 	others := ""
 	if x.Ahead > b.Tasks {
-		others = fmt.Sprintf(" (and %d more)", x.Ahead-b.Tasks)
+		others = fmt.Sprintf("; it is also behind %d more", x.Ahead-b.Tasks)
 	}
-	return fmt.Sprintf("it is behind %s of %s%s, because %s", tasks, whose, others, b.Why)
+	return fmt.Sprintf("it is behind %s of %s, because %s%s", tasks, whose, b.Why, others)
 }
 
 // addQueueDetails adds the details that only a queued task has.
