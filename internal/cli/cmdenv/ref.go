@@ -18,6 +18,7 @@ import (
 )
 
 // TaskRef is a task argument: an ID (17), an index of an array (12[3]), several of them (12[0-39]), or a name (train).
+// Slurm's forms (12_3, 12_[0-39]) mean the same.
 type TaskRef struct {
 	id       uint64
 	index    int
@@ -30,20 +31,20 @@ type TaskRef struct {
 
 // ParseRef parses a reference to a task.
 func ParseRef(s string) (TaskRef, error) {
-	number, rest, indexed := strings.Cut(s, "[")
+	number, inner := work.SplitTaskRef(s)
 	id, _ := strconv.ParseUint(number, 10, 64)
 	isID := id != 0 && fmt.Sprint(id) == number // The round trip rejects forms such as 017.
-	if isID && !indexed {
+	if isID && inner == "" {
 		return TaskRef{id: id}, nil
 	}
-	if !indexed && strings.ContainsFunc(s, unicode.IsLetter) {
+	if !strings.Contains(s, "[") && strings.ContainsFunc(s, unicode.IsLetter) {
 		return TaskRef{name: s}, nil
 	}
-	if inner, closed := strings.CutSuffix(rest, "]"); isID && closed {
+	if isID {
 		if n, err := strconv.ParseUint(inner, 10, 31); err == nil {
 			return TaskRef{id: id, index: int(n), indexed: true}, nil
 		}
-		if strings.HasSuffix(inner, "…") { // A table has shortened the indices of a whole array.
+		if inner == work.AllIndices {
 			return TaskRef{id: id, whole: true}, nil
 		}
 		if indices, err := work.ParseArray(inner); err == nil {

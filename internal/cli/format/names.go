@@ -6,23 +6,11 @@ import (
 	"strings"
 
 	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/core/work"
 )
 
 // Command writes a task's command. For a Slurm job that is what its user typed, and not gpupool's supervisor.
-func Command(t apitype.Task) string {
-	words := t.Command
-	if len(words) < 4 || words[1] != "slurm" || words[2] != "_job" {
-		return strings.Join(words, " ")
-	}
-	text := strings.Join(words[3:], " ")
-	if script, ok := strings.CutPrefix(text, "--script="); ok {
-		return strings.TrimSpace("sbatch " + script)
-	}
-	if strings.HasPrefix(text, "--wrap=") {
-		return "sbatch " + text
-	}
-	return text
-}
+func Command(t apitype.Task) string { return work.CommandText(t.Command) }
 
 // Names returns a name of about width characters for each task, by ID. A task without a name is called by its command.
 // If shortened commands would look alike, they keep the words in which they differ.
@@ -82,9 +70,4 @@ func abbreviate(words []string, differs []bool, width int) string {
 		return strings.TrimSpace(Truncate(strings.Join(words[:first], " "), room) + " " + string(tail))
 	}
 	return "…" + string(tail[max(len(tail)-width+1, 0):]) // Values and file names differ at their ends.
-}
-
-// SpareWidth is how many of width columns a table leaves free. It is negative if the table is too wide.
-func SpareWidth(width int, head []string, rows [][]string) int {
-	return width - tableWidth(append([][]string{head}, rows...))
 }

@@ -69,8 +69,8 @@ func (s Sweeps) State(t apitype.Task) string {
 // Placement is the function of that name, for all tasks of a folded array.
 func (s Sweeps) Placement(t apitype.Task) string {
 	if len(s[t.Array]) > 1 {
-		if t.Terminal() { // Its tasks have ended in different ways, which State counts.
-			return ""
+		if t.Terminal() {
+			return whyArrayEnded(s[t.Array])
 		}
 		t.Members, t.Exit = nil, nil
 		for _, x := range s[t.Array] {
@@ -78,4 +78,19 @@ func (s Sweeps) Placement(t apitype.Task) string {
 		}
 	}
 	return Placement(t)
+}
+
+// whyArrayEnded gives the reason of an array's first failed task, or else of the first that did not succeed. It names
+// that task unless the other unsuccessful tasks ended alike.
+func whyArrayEnded(tasks []*apitype.Task) string {
+	unsuccessful := slices.DeleteFunc(slices.Clone(tasks), func(t *apitype.Task) bool { return t.State == "succeeded" })
+	if len(unsuccessful) == 0 {
+		return ""
+	}
+	first := unsuccessful[max(slices.IndexFunc(unsuccessful, func(t *apitype.Task) bool { return t.State == "failed" }), 0)]
+	why := whyEnded(*first)
+	if slices.ContainsFunc(unsuccessful, func(t *apitype.Task) bool { return whyEnded(*t) != why }) {
+		return TaskRef(*first) + ": " + why
+	}
+	return why
 }

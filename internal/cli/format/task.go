@@ -129,7 +129,7 @@ func Placement(t apitype.Task) string {
 	case t.Exit != nil && t.Exit.Code != 0:
 		return fmt.Sprintf("exit %d", t.Exit.Code)
 	case t.State == "queued":
-		return Truncate(LocalTimes(t.Reason.Message), 60)
+		return LocalTimes(t.Reason.Message)
 	}
 	return ""
 }
@@ -143,7 +143,9 @@ func whyEnded(t apitype.Task) string {
 	}
 	if code := work.Code(t.Reason.Code); t.State != "succeeded" && code != work.ExitCode && t.Reason.Message != "" {
 		reason, _, _ := strings.Cut(t.Reason.Message, ";")
-		parts = append(parts, Truncate(LocalTimes(reason), 60))
+		parts = append(parts, LocalTimes(reason))
+	} else if t.Exit != nil && work.ExitHint(t.Exit.Code) != "" {
+		parts = append(parts, work.ExitHint(t.Exit.Code))
 	}
 	return strings.Join(parts, ": ")
 }

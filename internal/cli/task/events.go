@@ -12,6 +12,7 @@ import (
 func (a *app) eventsCmd() *cobra.Command {
 	var q client.EventQuery
 	var follow bool
+	var task string
 	var c *cobra.Command
 	c = &cobra.Command{
 		Use:   "events [TASK]",
@@ -22,7 +23,12 @@ func (a *app) eventsCmd() *cobra.Command {
   gpupool events -f        also stream new events`,
 		RunE: a.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
 			if len(args) > 0 {
-				r, err := cmdenv.ParseRef(args[0])
+				task = args[0]
+			} else if task == "0" { // As a flag, it means all tasks.
+				task = ""
+			}
+			if len(args) > 0 || task != "" {
+				r, err := cmdenv.ParseRef(task)
 				if err == nil {
 					q.Task, err = a.ResolveOne(ctx, api, r)
 				}
@@ -46,7 +52,7 @@ func (a *app) eventsCmd() *cobra.Command {
 	}
 	c.Flags().BoolVarP(&follow, "follow", "f", false, "stream new events until interrupted")
 	c.Flags().BoolP("all", "a", true, "no effect: this is the default")
-	c.Flags().Uint64Var(&q.Task, "task", 0, "follow the events of this task")
+	c.Flags().StringVar(&task, "task", "", "follow the events of this task")
 	c.Flags().Uint64Var(&q.After, "after", 0, "follow the events after this sequence number")
 	cmdenv.HideFlags(c.Flags(), "all", "task", "after")
 	return c

@@ -8,7 +8,6 @@ import (
 	"slices"
 	"strings"
 	"time"
-	"unicode/utf8"
 
 	"github.com/spf13/cobra"
 
@@ -159,11 +158,15 @@ func WriteTable(env *cmdenv.Env, w io.Writer, tasks []apitype.Task, wide, all bo
 		head = append(head, "POOL", "PRIORITY", "USE", "SIZE", "ENFORCED", "COMMAND", "WHY", "NUMBER")
 	}
 	var rows [][]string
-	now := time.Now()
+	now, width := time.Now(), env.TableWidth()
 	tasks, sweeps := foldSweeps(env, tasks, wide)
 	tasks, isWorker := groupByRayCluster(tasks)
 	for _, t := range tasks {
-		row := []string{sweeps.Ref(t), owner(t), "", t.Request, sweeps.State(t), format.Ago(t.Submitted), format.StartTime(t, now), sweeps.Placement(t)}
+		where := sweeps.Placement(t)
+		if width == 0 && len(t.Members) == 0 {
+			where = format.Truncate(where, format.ReasonWidth)
+		}
+		row := []string{sweeps.Ref(t), owner(t), "", t.Request, sweeps.State(t), format.Ago(t.Submitted), format.StartTime(t, now), where}
 		if terminal {
 			row = slices.Insert(row, runTimeColumn, timeLeft(t, now))
 		}
@@ -176,45 +179,9 @@ func WriteTable(env *cmdenv.Env, w io.Writer, tasks []apitype.Task, wide, all bo
 		}
 		rows = append(rows, row)
 	}
-	names := format.Names(tasks, nameWidth(env.TableWidth(), head, rows))
-	for i, t := range tasks {
-		if rows[i][nameColumn] = names[t.ID]; isWorker[t.ID] {
-			rows[i][nameColumn] = "└ " + names[t.ID]
-		}
-	}
-	shortenLastColumn(env.TableWidth(), head, rows)
-	format.Table(w, head, rows)
-}
-
-const (
-	nameColumn  = 2 // in the tables of ps and queue
-	leastName   = 24
-	leastReason = 34 // in the last column
-)
-
-// nameWidth gives names what the other columns leave of a terminal's width, which is 0 in a pipe. Names go before the
-// end of a long reason.
-func nameWidth(width int, head []string, rows [][]string) int {
-	spare := format.SpareWidth(width, head, rows) + max(lastColumnWidth(rows)-leastReason, 0)
-	return max(spare+len(head[nameColumn]), leastName)
-}
-
-func lastColumnWidth(rows [][]string) (widest int) {
-	for _, row := range rows {
-		widest = max(widest, utf8.RuneCountInString(row[len(row)-1]))
-	}
-	return widest
-}
-
-// shortenLastColumn cuts the cells of the last column, so that a table fits a terminal. A width of 0 is no limit.
-func shortenLastColumn(width int, head []string, rows [][]string) {
-	if width == 0 {
-		return
-	}
-	room := max(lastColumnWidth(rows)+format.SpareWidth(width, head, rows), leastReason)
-	for _, row := range rows {
-		row[len(row)-1] = format.Truncate(row[len(row)-1], room)
-	}
+	optional := []string{"AGE", "RUNTIME", "REQUEST", "LEFT", "TENANT"}
+	table := format.TaskTable{Head: head, Rows: rows, Tasks: tasks, Indented: isWorker, Optional: optional}
+	table.Write(w, width)
 }
 
 // foldSweeps folds each array into one row in a terminal. Pipes and wide tables list every task.

@@ -75,6 +75,7 @@ func (a *app) queueTable(w io.Writer, tasks []apitype.Task, wide bool) {
 		return
 	}
 	var rows [][]string
+	width := a.TableWidth()
 	slices.SortStableFunc(tasks, byPosition)
 	tasks, sweeps := foldSweeps(a.Env, tasks, wide)
 	for _, t := range tasks {
@@ -86,16 +87,13 @@ func (a *app) queueTable(w io.Writer, tasks []apitype.Task, wide bool) {
 			position += " (" + sweeps.State(t) + ")"
 		}
 		reason := format.Reason(t.Reason)
-		if !wide {
+		if !wide && width == 0 {
 			reason = format.Truncate(reason, 80)
 		}
 		rows = append(rows, []string{sweeps.Ref(t), owner(t), "", t.Pool, t.Priority, t.Request, position, format.Ago(t.Submitted), format.StartTime(t, time.Now()), reason})
 	}
 	head := []string{"TASK", "TENANT", "NAME", "POOL", "PRIORITY", "REQUEST", "POSITION", "AGE", "START", "REASON"}
-	names := format.Names(tasks, nameWidth(a.TableWidth(), head, rows))
-	for i, t := range tasks {
-		rows[i][nameColumn] = names[t.ID]
-	}
-	shortenLastColumn(a.TableWidth(), head, rows)
-	format.Table(w, head, rows)
+	optional := []string{"AGE", "PRIORITY", "POOL", "REQUEST", "TENANT"}
+	table := format.TaskTable{Head: head, Rows: rows, Tasks: tasks, Optional: optional}
+	table.Write(w, width)
 }

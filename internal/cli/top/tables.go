@@ -144,7 +144,7 @@ func taskTable(tasks []apitype.Task, sweeps format.Sweeps, o Options, s styles) 
 				format.Duration(o.Now().Sub(t.Submitted)),
 				format.StartTime(t, o.Now()),
 				t.Pool,
-				sweeps.Placement(t),
+				format.Truncate(sweeps.Placement(t), format.ReasonWidth),
 			}
 		},
 	}

@@ -42,8 +42,21 @@ func (e Exit) Reason() Reason {
 		return ExitSignal.Reasonf("killed for lack of memory: it used more than its limit, or the host ran out")
 	case e.Signal != "":
 		return ExitSignal.Reasonf("ended by %s", e.Signal)
+	case ExitHint(e.Code) != "":
+		return ExitCode.Reasonf("exited with code %d: %s", e.Code, ExitHint(e.Code))
 	case e.Code != 0:
 		return ExitCode.Reasonf("exited with code %d", e.Code)
 	}
 	return Reason{Code: ExitZero, Msg: "exited with code 0"}
+}
+
+// ExitHint says what shells mean by an exit code, or returns "". Any program can use these codes too.
+func ExitHint(code int) string {
+	switch code {
+	case 126:
+		return `usually "permission denied"`
+	case 127:
+		return `usually "command not found"`
+	}
+	return ""
 }

@@ -95,7 +95,7 @@ func describeSubmission(f engine.Submitted) string {
 	if len(s.Command) == 0 {
 		return text + ", a lease"
 	}
-	return text + ": " + strings.Join(s.Command, " ")
+	return text + ": " + work.CommandText(s.Command)
 }
 
 func describeReservation(f engine.ReservationSet) string {

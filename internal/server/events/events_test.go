@@ -31,6 +31,7 @@ var descriptions = []struct {
 	fact engine.Fact
 	want string
 }{
+	{engine.Submitted{Spec: &work.Spec{Pool: "p", Priority: work.Normal, Request: *two, Command: []string{"gpupool", "slurm", "_job", "--script=a.sh"}}}, "submitted: 2 whole GPUs in pool p, normal priority: sbatch a.sh"},
 	{engine.Submitted{Spec: &work.Spec{Name: "n", Pool: "p", Priority: work.Normal, Request: *two, Elastic: work.Elastic{MaxMilli: 8000}, Command: []string{"run", "it"}}}, "submitted as n: 2 whole GPUs in pool p, normal priority, up to 8: run it"},
 	{engine.Submitted{Array: 5, Index: 3, Spec: &work.Spec{Pool: "p", Priority: work.Normal}}, "submitted: no GPU in pool p, normal priority, index 3 of array 5, a lease"},
 	{engine.HoldChanged{On: true, By: "tenant a"}, "held by tenant a"},

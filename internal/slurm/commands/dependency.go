@@ -34,11 +34,9 @@ func (inv *invocation) setDependencies(ctx context.Context, api *client.Client, 
 		"after":      &spec.AfterAny, // an approximation; see resolveDependency
 	}
 	var whole []uint64
-	for item := range strings.SplitSeq(text, ",") {
+	for _, item := range splitOutsideBrackets(text, ",") {
 		kind, jobs, _ := strings.Cut(strings.ToLower(item), ":")
 		switch {
-		case item == "":
-			continue
 		case kind == "singleton":
 			if err := addSingletonDependencies(ctx, api, spec); err != nil {
 				return err
@@ -48,9 +46,8 @@ func (inv *invocation) setDependencies(ctx context.Context, api *client.Client, 
 			kind, jobs = "afterany", item
 		}
 		list, known := lists[kind]
-		// JOB_* means the whole array, as JOB alone does.
-		refs, err := parseJobRefs(strings.Split(strings.ReplaceAll(jobs, "_*", ""), ":"))
-		if !known || err != nil {
+		refs, err := parseJobRefs(splitOutsideBrackets(jobs, ":"))
+		if !known || err != nil || len(refs) == 0 {
 			return fmt.Errorf("%s%q is not singleton, or afterok, afternotok, afterany, aftercorr or after with :JOB[:JOB...]",
 				dependencyProblem, item)
 		}

@@ -20,7 +20,7 @@ const (
 	invalidJob   = "Invalid job id specified"
 )
 
-// jobRef is a job ID as users write it: 7, 7_3 or 7_[1-3,5], optionally with .STEP.
+// jobRef is a job ID as users write it: 7, 7_3, 7_[1-3,5] or 7[1-3,5], optionally with .STEP.
 type jobRef struct {
 	text    string
 	id      uint64
@@ -32,12 +32,12 @@ func parseJobRefs(texts []string) ([]jobRef, error) {
 	var refs []jobRef
 	for _, text := range texts {
 		task, step, _ := strings.Cut(text, ".")
-		number, indices, indexed := strings.Cut(task, "_")
+		number, indices := work.SplitTaskRef(task)
 		id, err := strconv.ParseUint(number, 10, 63)
 		ref := jobRef{text: text, id: id, step: step}
-		if err == nil && indexed && indices != "*" {
+		if err == nil && indices != "" && indices != work.AllIndices {
 			ref.indices = new(work.Array)
-			*ref.indices, err = work.ParseArray(strings.Trim(indices, "[]"))
+			*ref.indices, err = work.ParseArray(indices)
 		}
 		if err != nil || id == 0 {
 			return nil, console.Failf("Invalid job id %s: expected a form such as 7, 7_3 or 7_[1-3]", text)
@@ -49,12 +49,16 @@ func parseJobRefs(texts []string) ([]jobRef, error) {
 
 // splitJobLists splits lists of job IDs at the commas and blanks outside brackets.
 func splitJobLists(lists ...string) []string {
+	return splitOutsideBrackets(strings.Join(lists, ","), ", ")
+}
+
+func splitOutsideBrackets(text, separators string) []string {
 	inBrackets := false
-	return strings.FieldsFunc(strings.Join(lists, ","), func(r rune) bool {
+	return strings.FieldsFunc(text, func(r rune) bool {
 		if r == '[' || r == ']' {
 			inBrackets = r == '['
 		}
-		return (r == ',' || r == ' ') && !inBrackets
+		return strings.ContainsRune(separators, r) && !inBrackets
 	})
 }
 
