@@ -131,6 +131,8 @@ func TestAdminActs(t *testing.T) {
 	b.click("[data-key=removemodel]")
 	b.accepts()
 	b.sees("No models yet")
+	b.sees("Choose Add a model above")
+	b.checkLooks("models-empty")
 	b.ignoreErrors("404") // The model's page may ask for it once more.
 	b.checkConsole()
 }

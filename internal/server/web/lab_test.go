@@ -91,6 +91,7 @@ func TestViews(t *testing.T) {
 		b.sees("Ask lab/chat")
 		b.keys("How do I checkpoint when I am preempted?")
 		b.enter()
+		colours := map[string]string{}
 		for _, view := range []struct{ name, path, sees string }{
 			{"chat", "/chat", "61 tokens"},
 			{"gpus", "/", "GPU 7"},
@@ -116,8 +117,29 @@ func TestViews(t *testing.T) {
 			b.sees(view.sees)
 			b.checkLooks(view.name + "-" + who.name)
 			b.checkTabOrder(view.name)
+			b.checkTenantColours(view.name, colours)
+		}
+		for _, path := range []string{"/tenants", "/usage"} { // A reload meets the tenants in another order.
+			b.visit(path)
+			b.do(chromedp.Reload())
+			b.sees("ann")
+			b.checkTenantColours("reloaded "+path, colours)
 		}
 		b.checkConsole()
+	}
+}
+
+// checkTenantColours fails if two tenants have one colour, or if one has another than in seen, to which it adds.
+func (b *tab) checkTenantColours(page string, seen map[string]string) {
+	b.t.Helper()
+	const shown = `Object.fromEntries([...document.querySelectorAll('.tenant[title]')].map(e => [e.title, e.className]))`
+	for name, colour := range js[map[string]string](b, shown) {
+		for other, earlier := range seen {
+			if (other == name) != (earlier == colour) {
+				b.t.Errorf("%s: %s is %q, and %s was %q", page, name, colour, other, earlier)
+			}
+		}
+		seen[name] = colour
 	}
 }
 
@@ -166,7 +188,7 @@ func TestDailyQuestions(t *testing.T) {
 		answers         []string
 	}{
 		{"Who has which GPU, and how busy is it?", l.token, [2]string{}, []string{"vision", "segmentation", "60 / 80 GiB", "of what is allocated"}},
-		{"When can I get a GPU?", l.ann, [2]string{}, []string{"A GPU for you\n"}},
+		{"When can I get a GPU?", l.ann, [2]string{}, []string{"A GPU for you\nBy ", " at the latest\nSooner if a task ends before its time limit"}},
 		{"Is anyone holding a GPU without using it?", l.token, [2]string{}, []string{"idle for"}},
 		{"Where is my task in the queue, and why does it wait?", l.ann, [2]string{"ablation"}, []string{"Position", "needs 2 whole GPUs"}},
 		{"What is my training printing, and does it use its GPUs?", l.ann, [2]string{"finetune"}, []string{"INFO val_loss=0.900", "% now"}},

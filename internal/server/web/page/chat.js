@@ -41,7 +41,7 @@ export function chat(root, store, at) {
     composer.element.hidden = settings.model.hidden = models?.length === 0;
     redraw(composer.button, talk.running ? 'Stop' : 'Send');
     redraw(turns, talk.turns.map((turn) => turnElement(turn, talk, models)),
-      talk.turns.length === 0 && models && (models.length ? welcome(talk.model) : noModels(store.self)));
+      talk.turns.length === 0 && models && (models.length ? welcome(talk.model) : noModels(store.self, { elsewhere: true })));
     if (atEnd) turns.scrollTop = turns.scrollHeight;
   }
 

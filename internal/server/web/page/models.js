@@ -70,8 +70,11 @@ async function load(minutes, gpus) {
   return { list, activity, requests: (activity.requests ?? []).sort((a, b) => Date.parse(b.at) - Date.parse(a.at)) };
 }
 
-export function noModels(self) {
-  return emptyState('No models yet', mayRun(self) ? 'Add one with ' : 'An admin can add one with ', el('code', null, 'gpupool models add Qwen/Qwen3-8B'), '.');
+// noModels points at the form, which is on this page unless elsewhere is set.
+export function noModels(self, { elsewhere = false } = {}) {
+  const command = el('code', null, 'gpupool models add Qwen/Qwen3-8B');
+  const form = elsewhere ? link('/models', null, 'Add a model') : ['Choose ', el('strong', null, 'Add a model'), ' above'];
+  return emptyState('No models yet', ...mayRun(self) ? [form, ', or run ', command, '.'] : ['An admin can add one on the Models page, or with ', command, '.']);
 }
 
 function summary({ list, activity, requests }, minutes) {

@@ -1,5 +1,6 @@
 // The small visual elements that the views share, so that they look alike.
 import { bar, el } from './dom.js';
+import { remember, remembered } from './session.js';
 
 export function badge(state, text = state) { return el('span', { class: `badge ${state}` }, text); }
 
@@ -53,8 +54,7 @@ export function tenantName(name, self) {
 
 // palette returns a function that gives each name one of the classes c0 to c9 of style.css. It hands them out in order,
 // so that the first ten all differ. After that it passes over those of a name's neighbours.
-export function palette() {
-  const given = new Map();
+export function palette(given = new Map()) {
   return (name, neighbours = []) => {
     if (!given.has(name)) {
       const inOrder = Array.from({ length: 10 }, (_, i) => `c${(given.size + i) % 10}`);
@@ -64,4 +64,14 @@ export function palette() {
   };
 }
 
-const tenantColour = palette();
+// Pages meet the tenants in different orders, so the browser keeps their colours across reloads and tabs.
+const tenantColours = new Map();
+const nextTenantColour = palette(tenantColours);
+
+function tenantColour(name) {
+  if (tenantColours.has(name)) return tenantColours.get(name);
+  for (const [other, colour] of new URLSearchParams(remembered('colours', ''))) tenantColours.set(other, colour);
+  const colour = nextTenantColour(name);
+  remember('colours', String(new URLSearchParams([...tenantColours])));
+  return colour;
+}
