@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"syscall"
@@ -59,14 +60,18 @@ func (h modelHost) events(name string) string {
 	return string(orFatal(os.ReadFile(filepath.Join(h.dir, name+".events")))(h.T))
 }
 
+// wantOneStartEach allows for moves. Any release may move an engine to a worker that has joined since, depending on when
+// its next background round comes.
 func (h modelHost) wantOneStartEach(models ...string) {
 	h.T.Helper()
 	for _, name := range models {
 		events := h.events(name)
-		if strings.Count(events, `"kind":"start"`) != 1 || strings.Contains(events, `"kind":"oom"`) {
+		starts := strings.Count(events, `"kind":"start"`)
+		moves := len(regexp.MustCompile(`"an engine is starting" model=`+name+` task=\d+ why="moved: its interference`).FindAllString(h.Log.String(), -1))
+		if starts == 0 || starts > 1+moves || strings.Contains(events, `"kind":"oom"`) {
 			h.T.Fatalf("model %s was restarted or ran out of memory:\n%s", name, events)
 		}
-		h.T.Logf("%s: 1 start, %d sleeps", name, strings.Count(events, `"kind":"sleep"`))
+		h.T.Logf("%s: %d starts, %d moves, %d sleeps", name, starts, moves, strings.Count(events, `"kind":"sleep"`))
 	}
 }
 

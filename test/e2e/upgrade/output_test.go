@@ -22,7 +22,7 @@ import (
 // passthroughCommands lists the commands that relay another program's output, and so have no JSON.
 var passthroughCommands = map[string]string{
 	"run": "the output of its command", "exec": "the same", "attach": "the output of a task", "forward": "a port", "logs": "the output of a task", "lease run": "the output of its command", "completion": "a script for a shell",
-	"models logs": "the output of an engine", "ray run": "the output of its script", "ray attach": "the output of a task", "ray head": "the same", "ray worker": "the same",
+	"models logs": "the output of an engine", "models chat": "the answer of a model", "ray run": "the output of its script", "ray attach": "the output of a task", "ray head": "the same", "ray worker": "the same",
 	"slurm sbatch": "Slurm's formats", "slurm salloc": "the same", "slurm srun": "the same", "slurm squeue": "the same", "slurm scancel": "the same", "slurm sacct": "the same", "slurm sinfo": "the same", "slurm scontrol": "the same",
 }
 
@@ -46,7 +46,7 @@ var dataCommands = []string{
 	"run -d --gpus 1/7 sleep 300", "task finished 6", "task rerun 1", "cancel 6 7",
 	"rollout start --pools default", "rollout status", "rollout stop", "loadtest --tenant default --duration 10ms --queries 3 --clients 1",
 	"models add chat sleep 300", "models", "models list", "models show chat", "models usage", "models requests", "models set chat --ttl 1m", "models load -d chat", "models unload -d chat",
-	"models restart chat", "models history chat", "models undo chat --to 1", "models export", "models remove chat", "models import llama-swap.yaml --dry-run", "ray status", "ray down gone", "slurm remove .",
+	"models restart chat", "models history chat", "models undo chat --to 1", "models export", "models files", "models remove chat", "models import llama-swap.yaml --dry-run", "ray status", "ray down gone", "slurm remove .",
 	"book 1 --from 20h --for 2h", "book", "book remove 1",
 	"report", "audit", "assess --csv readings.csv", "doctor", "serve --listen 127.0.0.1:0 --data other --fake 1xH100-80GB",
 	"service install --dry-run", "service remove --dry-run", "config", "config good.yaml", "config --schema", "config --rules",
