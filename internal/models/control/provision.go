@@ -66,11 +66,12 @@ type class struct {
 	lastFailed     work.TaskID // the newest worker whose failure has led to a backoff
 	forgiven       work.TaskID // the failures of workers up to this one do not count
 
-	starved    bool      // as the scheduler was last told
-	lost       int       // workers that tasks took, and that have not been replaced
-	rewarmAt   work.Time // when one of those is replaced if its GPUs stay free
-	rewarmTo   int       // the number of workers with that replacement; 0 unless it is starting
-	triedSpare bool      // the last spare worker has not come
+	starved bool // as the scheduler was last told
+
+	// Spare workers are submitted one at a time, and only for GPUs that are free.
+	withSpare   int       // the number of workers with the spare one that is starting; 0 if none is
+	spareAt     work.Time // when the next is submitted if its GPUs stay free
+	spareIsSlow bool      // a task took the last worker or was faster than the last spare one, so the next waits
 }
 
 // SubmitBackoff is the wait after the pool refused a worker, or one failed. It doubles with each failure.
@@ -121,13 +122,13 @@ func (c *Controller) provision(name string, cl *class, workers []Worker) {
 	}
 	var failed []Worker
 	for _, w := range workers {
-		if w.Class == name && cl.rewarmTo > 0 && w.Failed && w.ID > cl.forgiven {
-			cl.rewarmTo, cl.lost = 0, 0
-		} else if w.Class == name && !w.Starting && !w.Running && !w.Failed { // A task was faster.
-			cl.rewarmTo = 0
+		hasFailed := w.Failed && w.ID > cl.forgiven
+		isQueued := !w.Starting && !w.Running && !w.Failed // A task was faster.
+		if w.Class == name && (hasFailed || isQueued) {
+			cl.withSpare = 0
 		}
 	}
-	missing := max(cl.desired, cl.rewarmTo)
+	missing := max(cl.desired, cl.withSpare)
 	cl.Pending = nil
 	for _, w := range workers {
 		switch {

@@ -32,8 +32,8 @@ const (
 	rewarmDelay = 3 * time.Second
 )
 
-// share keeps each pool's floor up to date, gives tasks the workers that they may have, and replaces those workers once
-// GPUs are free again. It runs when workers change, after Poll, and once a minute.
+// share keeps each pool's floor up to date, gives tasks the workers that they may have, and gives free GPUs to spare
+// workers. It runs when workers change, after Poll, and once a minute.
 func (c *Controller) share() {
 	if c.Sharing == nil || c.now < c.shareAt {
 		return
@@ -64,28 +64,28 @@ func (c *Controller) share() {
 		task, workers := c.Sharing.Reclaim(pool, idle)
 		for _, id := range workers {
 			if c.classOf[id] != nil && !c.leaving[id] {
-				c.classOf[id].lost++
+				c.classOf[id].spareIsSlow = true
 				why := schedule.Reason{Code: schedule.Reclaimed, Detail: "a queued task needs its GPUs, and the floor does not keep them", ForTask: task}
 				c.apply(schedule.DrainWorker{Worker: id, Reason: why})
 			}
 		}
 		if !c.Autoscaled {
-			c.useSpareGPUs(pool, load.models)
+			c.useSpareGPUs(pool)
 		}
 	}
 }
 
 // useSpareGPUs offers free GPUs to one class at a time. The widest goes first, since it needs adjacent ones.
-func (c *Controller) useSpareGPUs(pool string, models []schedule.Demand) {
+func (c *Controller) useSpareGPUs(pool string) {
 	widestFirst := func(a, b *class) int { return cmp.Or(b.Milli-a.Milli, cmp.Compare(a.Name, b.Name)) }
 	taken := false
 	for _, cl := range slices.SortedFunc(maps.Values(c.classes), widestFirst) {
 		if cl.Pool == pool {
 			c.reportStarved(cl)
 			if !taken {
-				c.rewarm(cl, models)
+				c.submitSpare(cl)
 			}
-			taken = taken || cl.rewarmTo > 0
+			taken = taken || cl.withSpare > 0
 		}
 	}
 }
@@ -141,27 +141,23 @@ func (c *Controller) reportStarved(cl *class) {
 	}
 }
 
-// rewarm asks for a spare worker: one that the plan could use, or one in place of a worker that a task took, if models
-// have been cold since. Such a worker is never queued, so it preempts no task.
-func (c *Controller) rewarm(cl *class, models []schedule.Demand) {
-	cold := func(d schedule.Demand) bool {
-		return d.Cold && (d.Class.Name == cl.Name || slices.Contains(d.FallbackClasses, cl.Name))
-	}
+// submitSpare submits the next of the spare workers that the scheduler wants. It is never queued, so it preempts no task.
+func (c *Controller) submitSpare(cl *class) {
 	workers := 0
 	for id, other := range c.classOf { // map order is irrelevant: it only counts
 		if other == cl && !c.leaving[id] {
 			workers++
 		}
 	}
-	wanted := cl.spare > 0 && workers < cl.desired+cl.spare || cl.lost > 0 && slices.ContainsFunc(models, cold)
+	wanted := cl.spare > 0 && workers < cl.desired+cl.spare
 	switch {
-	case !wanted || cl.rewarmTo > 0 || len(cl.Pending) > 0 || !c.Sharing.HasSpareGPUs(cl.Pool, cl.Request):
-		cl.rewarmAt = 0
-	case (cl.lost > 0 || cl.triedSpare) && (cl.rewarmAt == 0 || c.now < cl.rewarmAt):
-		cl.rewarmAt = cmp.Or(cl.rewarmAt, c.now.Add(rewarmDelay))
-		c.shareAt = min(c.shareAt, cl.rewarmAt)
+	case !wanted || cl.withSpare > 0 || len(cl.Pending) > 0 || !c.Sharing.HasSpareGPUs(cl.Pool, cl.Request):
+		cl.spareAt = 0
+	case cl.spareIsSlow && (cl.spareAt == 0 || c.now < cl.spareAt):
+		cl.spareAt = cmp.Or(cl.spareAt, c.now.Add(rewarmDelay))
+		c.shareAt = min(c.shareAt, cl.spareAt)
 	default:
-		cl.rewarmTo, cl.rewarmAt, cl.triedSpare, c.stale = workers+1, 0, true, true
+		cl.withSpare, cl.spareAt, cl.spareIsSlow, c.stale = workers+1, 0, true, true
 	}
 }
 
@@ -178,7 +174,7 @@ func (c *Controller) observe(ev schedule.Event) {
 		c.Poll()
 		for _, cl := range c.classes { // map order is irrelevant: the iterations are independent
 			if !slices.ContainsFunc(ev.All, func(m schedule.Model) bool { return m.Class.Name == cl.Name }) {
-				cl.lost, cl.rewarmTo = 0, 0
+				cl.withSpare = 0
 			}
 		}
 		for _, m := range ev.All {
@@ -198,11 +194,11 @@ func (c *Controller) observe(ev schedule.Event) {
 		}
 	case schedule.WorkerUpdated:
 		if cl := c.class(ev.Class); c.classOf[ev.ID] == nil {
-			c.classOf[ev.ID], cl.lost, cl.rewarmTo, cl.triedSpare = cl, max(cl.lost-1, 0), 0, false
+			c.classOf[ev.ID], cl.withSpare, cl.spareIsSlow = cl, 0, false
 		}
 	case schedule.WorkerPreempted:
 		if cl := c.classOf[ev.Worker]; cl != nil && !c.leaving[ev.Worker] {
-			cl.lost++
+			cl.spareIsSlow = true
 		}
 	case schedule.UnloadModel:
 		c.Poll()

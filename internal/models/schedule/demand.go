@@ -21,7 +21,6 @@ type Demand struct {
 	AwakeGPUs float64    // the memory of its replicas while they are awake
 	Minutes   int        // in which it has had requests, or that a person would take to send them
 	Unloaded  bool       // by an operator or by its TTL, and not requested since
-	Cold      bool       // it has no engine, and may be prewarmed
 	Workers   []WorkerID // where it has engines
 }
 
@@ -32,7 +31,7 @@ func (s *planner) Demands(pool string) (all []Demand) {
 			continue
 		}
 		expired := m.TTL > 0 && len(m.engines) == 0 && m.outstandingRequests == 0 && s.now >= m.lastUsed.Add(m.TTL)
-		d := Demand{Model: &m.Model, Minutes: max(m.usedMinutes, m.totalRequests/requestsPerMinute), Unloaded: m.unloaded || expired, Cold: m.awaitsPrewarm() && !s.cfg.NoPrewarm}
+		d := Demand{Model: &m.Model, Minutes: max(m.usedMinutes, m.totalRequests/requestsPerMinute), Unloaded: m.unloaded || expired}
 		for _, e := range m.engines {
 			if e.staysOnGPUs() {
 				d.Workers = append(d.Workers, e.worker.ID)

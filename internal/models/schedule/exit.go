@@ -45,7 +45,15 @@ func (w *worker) isSurplus() bool { return w.exit.phase == surplus }
 // schedulable reports whether a worker may be given new requests and engines.
 func (w *worker) schedulable() bool { return w.exit.phase < draining }
 
+// noteTaken tells the class's account that a task gets the GPUs of a worker that would have stayed.
+func (w *worker) noteTaken() {
+	if w.schedulable() {
+		w.class.account.NoteTaken()
+	}
+}
+
 func (s *Scheduler) preempt(w *worker, deadline work.Time) {
+	w.noteTaken()
 	w.exit.deadline = max(deadline, 1)
 	w.leave(s.now, preempted, because(Reclaimed, "its worker, task %d, was preempted or cancelled", w.ID))
 }

@@ -21,8 +21,9 @@ func (s *Scheduler) scale(c *class) {
 		c.claimSlot(s.now, capacity.NoPlace)
 	}
 
-	situation := capacity.Situation{HasModels: len(c.models) > 0, Active: s.isActive(c), BorrowedSlots: borrowed, Limit: math.MaxInt}
-	if d := s.displacement; d != nil && d.caps(c) { // Workers are being drained for another class.
+	situation := capacity.Situation{HasModels: len(c.models) > 0, Active: s.isActive(c), Present: own, BorrowedSlots: borrowed, Limit: math.MaxInt}
+	situation.MayPrewarm = c.account.LacksTaken() && s.couldPrewarm(c) // The second looks at all models.
+	if d := s.displacement; d != nil && d.caps(c) {                    // Workers are being drained for another class.
 		situation.Limit = d.maxWorkers[c]
 	}
 	d := capacity.Decide(s.now, c.account, situation)
@@ -39,6 +40,16 @@ func (s *Scheduler) scale(c *class) {
 	}
 	s.markSurplus(c, own-d.Workers-d.Spare)
 	s.releaseSurplus(c)
+}
+
+// couldPrewarm reports whether one more of the class's workers, on owned GPUs, could start a model that is cold.
+func (s *planner) couldPrewarm(c *class) bool {
+	if s.cfg.Autoscaled || s.cfg.NoPrewarm || len(c.models) == 0 {
+		return false
+	}
+	return slices.ContainsFunc(s.sortedModels, func(m *model) bool {
+		return m.awaitsPrewarm() && (m.class == c || slices.Contains(m.FallbackClasses, c.Name))
+	})
 }
 
 // countSlots returns the class's own workers, and its slots on the wider workers that will stay.

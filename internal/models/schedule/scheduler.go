@@ -100,6 +100,9 @@ func (s *Scheduler) Step(now work.Time, ev Event) []Command {
 		s.rememberSamples()
 	case DrainWorker:
 		if w := s.worker(ev.Worker); w != nil {
+			if ev.Reason.Code == Reclaimed {
+				w.noteTaken()
+			}
 			s.retireWorker(w, ev.Reason)
 		}
 	case UnloadModel:

@@ -117,6 +117,7 @@ func (s *Scheduler) setWorker(ev WorkerUpdated) {
 		w.class.workers, c.workers = without(w.class.workers, w), append(c.workers, w)
 		w.class, c.evictedSleepers = c, 0
 		c.pool.stale = true
+		c.account.NoteJoined()
 	}
 	w.WorkerUpdated = ev
 	w.hostMemory.capacityMiB = ev.HostMiB

@@ -21,6 +21,7 @@ const (
 	RecentPeak Cause = "the load was higher in the last minutes"
 	FreeGPUs   Cause = "they were free, and make answers faster"
 	Evictions  Cause = "engines were stopped for lack of GPU memory"
+	Rewarm     Cause = "a task had taken a worker, and its models are started again"
 )
 
 // The causes of claims.
@@ -67,6 +68,7 @@ type Account struct {
 	peak                  load.Peak // of the plans' Hold, which delays a scale-down
 	claim                 Claim
 	forgone               bool // see Forgo
+	taken                 int  // workers that tasks took, and that have not been replaced
 }
 
 // Replan takes a new plan. A lower Hold applies after one or two windows.
@@ -110,6 +112,15 @@ func (a *Account) Resume() (wasForgone bool) {
 	return wasForgone
 }
 
+// NoteTaken counts a worker whose GPUs went to a task. It is replaced from free GPUs if models are cold.
+func (a *Account) NoteTaken() { a.taken++ }
+
+// NoteJoined counts a new worker, which replaces one that was taken.
+func (a *Account) NoteJoined() { a.taken = max(a.taken-1, 0) }
+
+// LacksTaken reports whether a worker that was taken has yet to be replaced.
+func (a *Account) LacksTaken() bool { return a.taken > 0 }
+
 // Hold is the workers that the plan gives the class, without any claim.
 func (a *Account) Hold() int { return a.hold }
 
@@ -117,6 +128,8 @@ func (a *Account) Hold() int { return a.hold }
 type Situation struct {
 	HasModels     bool
 	Active        bool // see Plan
+	MayPrewarm    bool // a model that its workers can run is cold, and the pool's free GPUs cost nothing
+	Present       int
 	BorrowedSlots int
 	Limit         int // on its workers, while another class takes their GPUs; math.MaxInt if there is none
 }
@@ -137,10 +150,14 @@ func Decide(now work.Time, a Account, s Situation) Decision {
 	if claimed := a.claim.Slots - s.BorrowedSlots; s.HasModels && now < a.claim.Until && claimed > workers {
 		workers, cause = claimed, a.claim.Cause
 	}
-	if a.spare > workers {
-		cause = a.spareCause
+	all := workers
+	if a.spare > all {
+		all, cause = a.spare, a.spareCause
 	}
-	all := min(max(a.spare, workers), s.Limit)
+	if a.LacksTaken() && s.MayPrewarm && s.Present >= all {
+		all, cause = s.Present+1, Rewarm
+	}
+	all = min(all, s.Limit)
 	workers = min(workers, s.Limit)
 	return Decision{workers, all - workers, cause}
 }

@@ -56,6 +56,17 @@ func TestClaimAddsOneSlotForAWhile(t *testing.T) {
 	unittest.Equal(t, "with a borrowed slot", Decide(start, a, s).Workers, 2)
 }
 
+func TestTakenWorkerIsReplacedFromFreeGPUs(t *testing.T) {
+	a, s := planned(Plan{Hold: 1, Spare: 1, Present: 1, InUse: true}), usual()
+	a.NoteTaken()
+	s.Present = 1
+	unittest.Equal(t, "without cold models", Decide(start, a, s), Decision{1, 0, Margin})
+	s.MayPrewarm = true
+	unittest.Equal(t, "with some", Decide(start, a, s), Decision{1, 1, Rewarm})
+	a.NoteJoined()
+	unittest.Equal(t, "once it is replaced", Decide(start, a, s), Decision{1, 0, Margin})
+}
+
 func TestRequestDoesNotWaitForThePlan(t *testing.T) {
 	s := usual()
 	s.Active = true
