@@ -12,6 +12,7 @@ type exitPhase int
 const (
 	staying   exitPhase = iota
 	surplus             // its class has too many; it serves until its engines have moved, and may yet stay
+	vacated             // an engine was unloaded or replaced; if that was its last, it leaves as soon as that has stopped
 	draining            // it takes no new requests, and is released once the others have finished
 	preempted           // the same, but by a deadline
 	released            // the pool has been told to end it

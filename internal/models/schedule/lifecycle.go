@@ -18,7 +18,7 @@ func (s *Scheduler) unload(m *model, why Reason) {
 		func(r *request) bool { return r.IsLoadCommand })
 	for _, e := range m.engines {
 		e.retire(why)
-		e.worker.releaseIfEmpty = true // See releaseEmptiedWorkers.
+		e.worker.leave(s.now, vacated, Reason{}) // See releaseEmptiedWorkers.
 	}
 }
 
@@ -83,10 +83,10 @@ func (s *Scheduler) releaseEmptiedWorkers() {
 			!w.hasEngine((*engine).usable) && !slices.ContainsFunc(s.sortedModels, w.canRun) {
 			s.retireWorker(w, because(Removed, "no model uses its worker"))
 		}
-		if !w.releaseIfEmpty || w.hasEngine((*engine).retired) {
+		if w.exit.phase != vacated || w.hasEngine((*engine).retired) {
 			continue
 		}
-		w.releaseIfEmpty = false
+		w.stay(vacated)
 		if len(w.engines) == 0 && !s.hasQueue(w.class) {
 			s.retireWorker(w, because(ScaledDown, "its worker was empty"))
 		}

@@ -134,7 +134,9 @@ func (s *Scheduler) takeOver(e *engine) {
 	upToDate := count(m.engines, (*engine).upToDate)
 	for _, old := range m.engines {
 		if old == e.replaces() || old.outdated() && upToDate >= m.MaxReplicas {
-			old.worker.releaseIfEmpty = old.worker.releaseIfEmpty || old.outdated()
+			if old.outdated() {
+				old.worker.leave(s.now, vacated, Reason{})
+			}
 			old.retire(old.replacementReason(e))
 		}
 	}

@@ -120,7 +120,7 @@ func (s *Scheduler) replaceOutdated(old *engine) bool {
 	var hasEmptySlot, mayGetRoom bool
 	poolIsFull := c.awaitingGPUsSince != 0 && c.awaitingGPUsSince.Add(blockedGrace) <= s.now
 	for _, w := range s.workers {
-		if (w.releaseIfEmpty || w.exit.phase == draining || w.exit.phase == released) && !w.hasEngine((*engine).usable) {
+		if w.exit.phase >= vacated && w.exit.phase != preempted && !w.hasEngine((*engine).usable) {
 			poolIsFull = false // It is about to get these GPUs back.
 		}
 	}

@@ -27,9 +27,8 @@ type worker struct {
 	clocksAdvancedAt                  work.Time // see advanceBusySeconds
 	startProgressAt                   work.Time // when a start here was last known to make progress
 
-	exit           exit
-	evacuating     bool // it is cordoned, and its models have another worker to go to; set by each cycle
-	releaseIfEmpty bool // an engine here was unloaded, so the worker is released if that was its last
+	exit       exit
+	evacuating bool // it is cordoned, and its models have another worker to go to; set by each cycle
 
 	scratch       []layout.Occupant // see describeAll
 	sortKey       float64           // see workersByLoad
