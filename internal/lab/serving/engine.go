@@ -44,6 +44,7 @@ type simEngine struct {
 	transitionSeq                  uint64 // the event that ends the current transition
 	transitionStart, transitionEnd work.Time
 	lastPolled                     work.Time // when its worker last read its metrics
+	lastReported                   work.Time // when the scheduler last heard of its tokens
 
 	startTime       time.Duration
 	startupLeft     time.Duration // 0 once it is ready

@@ -16,7 +16,12 @@ import (
 // preempts the newest requests if the KV cache has run out, and admits waiting ones in order.
 func (cl *cluster) advance(e *simEngine) {
 	e.runUntil(cl.now)
-	cl.report(e.running)
+	if e.reportIsDue(cl.now) {
+		e.lastReported = cl.now
+		cl.report(e.running)
+	} else {
+		cl.reportFirstTokens(e.running)
+	}
 
 	// size and free are in tokens of KV cache. The prefix that all requests share is counted once.
 	size := func(req *request) int { return e.cache.size(req, cl.contextLength(req)) }
@@ -183,6 +188,23 @@ func (cl *cluster) report(running []*request) {
 		cl.post(schedule.RequestFinished{Request: schedule.RequestID(req.id)})
 	}
 	cl.ended = cl.ended[:0]
+}
+
+// reportIsDue reports whether the scheduler hears of the running requests' tokens now. The gateway reports a stream at
+// most every schedule.ReportEvery (openai/pacer.go), but its first token at once.
+func (e *simEngine) reportIsDue(now work.Time) bool {
+	return now >= e.lastReported.Add(schedule.ReportEvery) ||
+		slices.ContainsFunc(e.running, func(req *request) bool { return req.client.buffering })
+}
+
+// reportFirstTokens is report for the requests that the scheduler has no token of.
+func (cl *cluster) reportFirstTokens(running []*request) {
+	for _, req := range running {
+		if req.reported == 0 && !cl.isBaseline {
+			cl.reportTokens(req)
+		}
+	}
+	cl.report(nil)
 }
 
 func (cl *cluster) reportTokens(req *request) {

@@ -129,6 +129,7 @@ func (e *engine) interferesLittle(now work.Time) bool {
 // for a limited time it leaves out GPUs with high interference, and waits for better ones.
 func (s *Scheduler) coldStartCandidates(waiting waitingModel) (all []*engine) {
 	m, minInterference := waiting.model, math.Inf(1)
+	var scores []float64
 	s.shortlist(m, func(gpus slot) bool {
 		if m.runsOn(gpus, nil) || s.wouldOvertakeStart(gpus, m) || s.awaitedByOwnClass(gpus.worker, m) {
 			return false
@@ -136,14 +137,14 @@ func (s *Scheduler) coldStartCandidates(waiting waitingModel) (all []*engine) {
 		e := defaultEngine(gpus, m)
 		suits := !e.blockedByPinned() && (!waiting.extraReplica || e.interferesLittle(s.now))
 		if suits {
-			all = append(all, e)
-			minInterference = min(minInterference, e.interference())
+			score := e.interference()
+			all, scores, minInterference = append(all, e), append(scores, score), min(minInterference, score)
 		}
 		return suits
 	})
 	s.scoredSlots += len(all)
-	if apart := slices.DeleteFunc(slices.Clone(all), (*engine).sharesHostWithMinimumReplica); 0 < len(apart) && len(apart) < len(all) {
-		return apart
+	if shared := count(all, (*engine).sharesHostWithMinimumReplica); 0 < shared && shared < len(all) {
+		return slices.DeleteFunc(all, (*engine).sharesHostWithMinimumReplica)
 	}
 	if len(all) == 0 {
 		return nil
@@ -154,9 +155,13 @@ func (s *Scheduler) coldStartCandidates(waiting waitingModel) (all []*engine) {
 		patience = min(patience, autoscaledPatience)
 	}
 	// Offer only the slots that are nearly the best, until the model has waited too long.
-	return slices.DeleteFunc(all, func(e *engine) bool {
-		return e.interference() > minInterference+nearlyBestInterference && !s.dueOrSetTimer(waiting.due.Add(patience))
-	})
+	offered := all[:0]
+	for i, e := range all {
+		if scores[i] <= minInterference+nearlyBestInterference || s.dueOrSetTimer(waiting.due.Add(patience)) {
+			offered = append(offered, e)
+		}
+	}
+	return offered
 }
 
 // wouldOvertakeStart reports whether a new engine would pass a suspended start, whose clients would then give up. That
