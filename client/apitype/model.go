@@ -121,6 +121,8 @@ type ModelCopy struct {
 	Why     string `json:"why,omitempty"`
 	Version string `json:"version,omitempty" doc:"Version of the inference engine, if it reports one"`
 
+	Resident bool `json:"resident,omitempty" doc:"Whether it has its GPUs to itself, because its model's load keeps a replica busy"`
+
 	StartingS float64 `json:"starting_s,omitempty" doc:"While it starts: seconds so far"`
 	StartS    float64 `json:"start_s,omitempty" doc:"While it starts: seconds that a start is expected to take"`
 }

@@ -55,5 +55,7 @@ func TestShowAfterAFailedChange(t *testing.T) {
 	var out strings.Builder
 	showModel(&out, m, false)
 	unittest.Contains(t, "revision", out.String(), "2 (failed), shown below; engines get revision 1 (proven)")
+	busy := apitype.Model{State: "awake", Copies: []apitype.ModelCopy{{Resident: true}, {}, {Resident: true}}}
+	unittest.Equal(t, "a resident model", reasonOf(busy), "resident: 2 replicas have their own GPUs")
 	unittest.Equal(t, "reason", reasonOf(m), "no GPU; its new revision failed, so its next start uses the previous one: exit 2")
 }

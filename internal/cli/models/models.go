@@ -111,7 +111,24 @@ func reasonOf(m apitype.Model) string {
 			return m.Reason + "; " + text
 		}
 	}
-	return cmp.Or(text, m.Reason)
+	return cmp.Or(text, m.Reason, residentText(m))
+}
+
+// residentText counts the replicas that have their GPUs to themselves, or returns "".
+func residentText(m apitype.Model) string {
+	n := 0
+	for _, c := range m.Copies {
+		if c.Resident {
+			n++
+		}
+	}
+	switch n {
+	case 0:
+		return ""
+	case 1:
+		return "resident: 1 replica has its own GPUs"
+	}
+	return fmt.Sprintf("resident: %d replicas have their own GPUs", n)
 }
 
 // revisionText describes a rollout that is under way or has failed, or returns "".

@@ -107,6 +107,7 @@ func (e *Endpoint) replicas(m *Model) (all []apitype.ModelCopy) {
 					Changes:   string(replica.ChangingTo),
 					Why:       replica.Failure,
 					Version:   replica.Version,
+					Resident:  e.Scheduler.IsResident(worker.workerID(), replica.ReplicaName),
 					StartingS: spent.Seconds(),
 					StartS:    expected.Seconds(),
 				})

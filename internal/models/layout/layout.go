@@ -75,13 +75,15 @@ type Layout struct {
 	Fits    bool    // every model and every minimum replica has a place
 	Misses  float64 // that more GPUs would prevent; it exceeds 1 under heavy overload
 
+	WorstKindExcess float64 // the part of Misses by which the worst kind of model exceeds the mean; see kind
+
 	Contention float64 // the misses among warm engines, to which Input.Correction applies, before that correction
 	Sharing    float64 // the mean number of busy neighbours that a request meets
 	slowdown   float64 // waits within the SLOs, which only spare GPUs are used to prevent
 }
 
 // Good is the predicted share of good requests.
-func (l Layout) Good() float64 { return max(1-l.Misses, 0) }
+func (l Layout) Good() float64 { return max(1-l.Misses+l.WorstKindExcess, 0) }
 
 // Suffices reports whether the layout keeps the SLOs.
 func (l Layout) Suffices() bool { return l.Fits && l.Misses <= neededMisses }
@@ -134,7 +136,6 @@ func Plan(in Input, present, kept Workers) Target {
 		}
 		p.countsSlowdown = true
 		t.Spare = union(t.Hold, p.grow(all, spareMisses, helpfulClass).Workers)
-		t.Spare = p.preferWide(t.Spare, present)
 	}
 	return t
 }

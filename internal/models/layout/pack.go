@@ -16,6 +16,9 @@ type planner struct {
 	maxWorkers Workers   // with these, no replica shares a GPU
 	rate       float64   // of all models
 
+	kinds  []kind
+	kindOf []int // by model, an index of kinds
+
 	headroom       float64
 	maxGPUs        float64
 	countsSlowdown bool
@@ -54,6 +57,7 @@ func newPlanner(in Input, headroom float64) *planner {
 		p.rate += m.Rate
 		total += replicas
 	}
+	p.sortIntoKinds()
 	p.engines, p.byRate = make([]replica, 0, total), slices.Clone(p.order)
 	slices.SortFunc(p.byRate, func(a, b int) int { return cmp.Or(cmp.Compare(in.Models[b].Rate, in.Models[a].Rate), a-b) })
 	slices.SortFunc(p.order, func(i, j int) int {

@@ -54,9 +54,6 @@ func Interference(e Occupant, neighbours []Occupant, capacityMiB int64, hostFull
 		} else if mustStop || hostFull {
 			conflict = coldWeight
 		}
-		if x.Width != e.Width {
-			conflict *= widthWeight
-		}
 		mutualExposure := Sensitivity(e.DutyCycle, e.InFlight)*x.DutyCycle + Sensitivity(x.DutyCycle, x.InFlight)*e.DutyCycle
 		sum += (computeWeight + conflict) * mutualExposure / float64(min(e.Width, x.Width))
 	}

@@ -115,6 +115,9 @@ func (p *planner) predict(workers Workers) Layout {
 	p.shareMemory()
 	p.shareCompute(2)
 	diskSlowdown := p.allotCopies(l.GPUs)
+	for k := range p.kinds {
+		p.kinds[k].late = 0
+	}
 	for i, engines := range p.ofModel {
 		unserved := p.Models[i].Rate
 		for k := range engines {
@@ -126,8 +129,10 @@ func (p *planner) predict(workers Workers) Layout {
 			}
 			avoidable := max(warm-p.alone[i].aloneMisses, 0)
 			correction := cmp.Or(p.Correction, 1)
-			l.Misses += share * (avoidable*(correction+(1-correction)*min(avoidable*avoidable*avoidable, 1)) + cold) // Overload needs no correction.
-			l.Misses += share * min(p.SharingMisses*e.others, 1)
+			corrected := avoidable * (correction + (1-correction)*min(avoidable*avoidable*avoidable, 1)) // Overload needs no correction.
+			misses := corrected + cold + min(p.SharingMisses*e.others, 1)
+			l.Misses += share * misses
+			p.kinds[p.kindOf[i]].late += e.rate * min(misses, 1)
 			l.Sharing += share * e.others
 			l.slowdown += share * (slowdown + sharingSlowdown*e.others)
 			unserved -= e.rate
@@ -140,6 +145,8 @@ func (p *planner) predict(workers Workers) Layout {
 			l.Misses += 2 * neededMisses * float64(p.replicas[i]-len(engines))
 		}
 	}
+	l.WorstKindExcess = max(kindWeight*p.worstKindMisses()-l.Misses, 0)
+	l.Misses += l.WorstKindExcess
 	return l
 }
 

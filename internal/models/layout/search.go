@@ -137,16 +137,3 @@ func (p *planner) widen(present Layout) int {
 	}
 	return -1
 }
-
-// preferWide offers a wide worker wherever a narrow one is wanted, if wide models share workers. Narrow models run on it
-// too, whereas narrow workers would leave no adjacent GPUs for it later.
-func (p *planner) preferWide(wanted, present Workers) Workers {
-	for c, class := range p.Classes {
-		for _, wide := range class.RunsOn {
-			if wanted[c] > present[c] && wanted[wide] <= present[wide] && present[wide] < p.maxWorkers[wide] {
-				wanted = wanted.plus(wide, present[wide]+1-wanted[wide])
-			}
-		}
-	}
-	return wanted
-}

@@ -9,6 +9,8 @@ const (
 
 	clearGain         = 0.2  // A smaller change of a prediction may be an accident of packing.
 	toleratedPerHour  = 3    // So many late requests are not worth renting GPUs for.
+	kindWeight        = 0.36 // Each kind of model counts with this part of its misses, so safeMisses keeps it within 5 %.
+	quietRate         = 0.05 // Below this rate, a model is mostly idle, and its exact rate is hardly known.
 	replicaHeadroom   = 1.2  // A load can grow by this factor before its rate is known and a replica has started.
 	replicaHysteresis = 1.45 // A replica stays while so many times the load would need it.
 )
@@ -35,13 +37,15 @@ const (
 	exclusiveWeight   = 4   // Two that do not fit together pause each other.
 	awakeWeight       = 0.3 // Memory matters little if all engines on the GPU can be awake together.
 	coldWeight        = 10  // Stopping one engine to wake another costs a start.
-	widthWeight       = 2   // A multi-GPU engine waits for its slowest GPU.
+	widthWeight       = 2   // A multi-GPU engine that has yet to start will wait for its slowest GPU.
 	concurrencyWeight = 3   // A pause of an engine that is always busy stalls each of its streams.
 
 )
 
 // Thresholds of an engine's load.
 const (
+	promoteInFlight    = 2.0 // From here on it is busy for nine tenths of the time, and its model becomes resident.
+	demoteInFlight     = 1.0 // Below this, that model shares again. The gap prevents flapping.
 	AlwaysBusyInFlight = 1.5 // With this many requests in flight on average, an engine hardly ever has none.
 	BusyDutyCycle      = 0.4 // Above this, an engine should stay awake instead of being swapped.
 )

@@ -7,6 +7,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/phase"
+	"github.com/gpupool/gpupool/internal/models/schedule/capacity"
 )
 
 // Admission control. When an engine's KV cache is full, requests wait in the gateway instead of inside the engine. In
@@ -169,9 +170,25 @@ func (s *Scheduler) shedLoad(m *model) {
 		if !s.dueOrSetTimer(r.arrived.Add(wait)) {
 			return
 		}
+		if s.asksToGrow(m) {
+			return
+		}
 		m.shedsUntil = s.now.Add(m.TTFT)
 		s.refuse(r, work.CodeQueueFull.Reasonf("model %s is overloaded: with %d running and %d queued, this request would miss its TTFT limit of %s: "+
 			"try again later, raise --copies, or set --wait-timeout to queue instead",
 			m.Name, m.outstandingRequests-len(m.queue), len(m.queue), m.TTFT), m.TTFT)
 	}
+}
+
+// asksToGrow sees to it that an overloaded model below its limit of replicas has asked for a worker. It reports whether
+// that worker is coming, so that no request need be shed.
+func (s *planner) asksToGrow(m *model) bool {
+	c := m.class
+	if count(m.engines, (*engine).usable) >= m.MaxReplicas || m.OnePerHost || m.failures > 0 {
+		return false
+	}
+	if !m.staysApart() && !slices.ContainsFunc(c.workers, (*worker).isVacant) {
+		c.claimSlot(s.now, capacity.Overload)
+	}
+	return c.awaitingGPUsSince == 0
 }

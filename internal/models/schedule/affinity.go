@@ -2,6 +2,7 @@ package schedule
 
 import (
 	"cmp"
+	"maps"
 	"slices"
 
 	"github.com/gpupool/gpupool/internal/core/work"
@@ -29,6 +30,8 @@ func (m *model) recordConversationTurn(r *request, now work.Time) {
 	if c.multiTurn { // This turn's tokens replace the previous turn's, which may be on another engine.
 		previous.engine.historyTokens = max(previous.engine.historyTokens-previous.tokens, 0)
 		c.engine.historyTokens += c.tokens
+		previous.tokens = 0
+		m.followUps = append(m.followUps, c)
 	}
 }
 
@@ -38,13 +41,16 @@ func (m *model) refreshHistoryTokens(now work.Time) (sum int) {
 	for _, e := range m.engines {
 		e.historyTokens = 0
 	}
-	for key, c := range m.conversations { // map order is irrelevant: sums
-		if age := now.Sub(c.lastUsed); age > load.HalfLife {
-			delete(m.conversations, key)
-		} else if c.multiTurn && age < followUpWindow {
-			c.engine.historyTokens += c.tokens
-			sum += c.tokens
-		}
+	for len(m.followUps) > 0 && now.Sub(m.followUps[0].lastUsed) >= followUpWindow {
+		m.followUps[0], m.followUps = nil, m.followUps[1:]
+	}
+	for _, c := range m.followUps {
+		c.engine.historyTokens += c.tokens
+		sum += c.tokens
+	}
+	if now >= m.conversationsPrunedAt.Add(followUpWindow) { // A busy model has thousands, too many for each round.
+		m.conversationsPrunedAt = now
+		maps.DeleteFunc(m.conversations, func(_ uint64, c *conversation) bool { return now.Sub(c.lastUsed) > load.HalfLife })
 	}
 	return sum
 }

@@ -223,7 +223,7 @@ func (s *Scheduler) fitsInUnusedMemory(e *engine) bool {
 			largestWakeMiB = max(largestWakeMiB, wakeMiB)
 			if other.model.DutyCycle() > mostlyAwake || other.pinned() || other.Started() && !other.CanSleep {
 				busyMiB += wakeMiB
-			} else if e.replaces() != nil && !e.replaces().worker.isSurplus() && other.model.Rate()*m.timesOn(w).Start.Seconds() > likelyRequests {
+			} else if (e.replaces() != nil && !e.replaces().worker.isSurplus() || e.replaces() == nil && !e.canSuspendStart()) && other.model.Rate()*m.timesOn(w).Start.Seconds() > likelyRequests {
 				// The other engine is likely to get a request during the start. Giving a worker back is worth that.
 				interruptingMiB = max(interruptingMiB, wakeMiB)
 			}
@@ -242,10 +242,23 @@ func (s *Scheduler) fitsInUnusedMemory(e *engine) bool {
 
 	// It needs host memory for sleeping too, unless it can stay awake, rests on disk, or replaces an engine on the same host.
 	free, _ := w.hostMemory.freeMiB()
+	if e.wouldReloadLate() {
+		return e.sleepHostMiB() <= w.hostMemory.freeMiBIfAllAsleep()+w.hostMemory.dispensableCopiesMiB()
+	}
 	if e.awakeFootprint() <= e.freeMiB() || e.mayRestOnDisk() || e.replaces() != nil && e.replaces().worker.hostMemory == w.hostMemory {
 		return e.startHostMiB() <= free
 	}
 	return e.sleepHostMiB() <= w.hostMemory.freeMiBIfAllAsleep()
+}
+
+// wouldReloadLate reports whether a successor that frees a worker needs a copy of its weights on its new host. A worker is
+// not worth reloads that miss the TTFT limit.
+func (e *engine) wouldReloadLate() bool {
+	old := e.replaces()
+	if old == nil || !old.worker.isSurplus() || old.worker.hostMemory == e.worker.hostMemory {
+		return false
+	}
+	return len(e.occupants()) > 0 && e.reloadsLate()
 }
 
 // isStillWanted reports whether a background start that has not begun still has its place and its purpose.

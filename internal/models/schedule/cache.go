@@ -28,7 +28,8 @@ func (s *planner) newEngine(gpus slot, m *model, replaces *engine) *engine {
 	}
 
 	reservedMiB, spareHostMiB := s.reserveForOthers(e)
-	if m.replicas.Alone {
+	isAlone := m.replicas.Alone || m.residents > 0 && s.cfg.Autoscaled && gpus.worker.hasOnly(m) && gpus.worker.class == m.class
+	if isAlone {
 		reservedMiB = 0
 	}
 	// DeclaredShare comes from --gpus, and is 1 if the user asked for whole GPUs.
@@ -57,8 +58,8 @@ func (s *planner) newEngine(gpus slot, m *model, replaces *engine) *engine {
 
 	_, neededFootprintMiB := e.footprints()
 	neededKVMiB := neededFootprintMiB - nonKVMiB
-	if s.cfg.Autoscaled && !m.replicas.Alone && len(s.sortedModels) > 1 && gpus.worker.class.size() > max(gpus.worker.class.account.Hold(), 1) {
-		footprintMiB = min(footprintMiB, max(neededFootprintMiB, e.awakeMiB)) // Other engines will move here.
+	if s.cfg.Autoscaled && !isAlone && len(s.sortedModels) > 1 && gpus.worker.class.sharedSize() > 1 {
+		footprintMiB = min(footprintMiB, max(neededFootprintMiB, e.awakeMiB)) // A scale-down may move other engines here.
 	}
 	e.setKVCacheSize(min(
 		footprintMiB-nonKVMiB,            // the KV cache that fills the footprint

@@ -38,7 +38,8 @@ type class struct {
 	evictedSleepers int       // stopped for their GPU memory since its last worker joined; see assignHomes
 
 	// Set by each cycle.
-	slots               int     // that it has
+	slots               int     // that it has on shared workers
+	housed              int     // its other workers; see countHoused
 	slotShortfall       float64 // slots needed by waiting models that will be late or cannot be placed
 	hasUnplaceableModel bool    // a waiting model has no worker that could serve it
 
@@ -83,9 +84,12 @@ func (c *class) ownsOrBorrows(w *worker) bool {
 // size counts the class's schedulable workers.
 func (c *class) size() int { return count(c.workers, (*worker).schedulable) }
 
+// sharedSize counts those of them that no resident replica has.
+func (c *class) sharedSize() int { return c.size() - count(c.workers, (*worker).isResident) }
+
 // forgoReplacement keeps a lost worker from being replaced until a request comes.
 func (c *class) forgoReplacement() {
-	c.account.Forgo(c.size())
+	c.account.Forgo(c.sharedSize())
 	c.pool.stale = true
 }
 
@@ -95,7 +99,9 @@ func (s *planner) isActive(c *class) bool {
 }
 
 // claimSlot asks for one more slot than the class has, whatever its load.
-func (c *class) claimSlot(now work.Time, cause capacity.Cause) { c.account.Claim(now, cause, c.slots) }
+func (c *class) claimSlot(now work.Time, cause capacity.Cause) {
+	c.account.Claim(now, cause, c.slots+c.housed)
+}
 
 // gpuShare is the part of a slot that the model takes while it is awake.
 func (s *workerSet) gpuShare(m *model) float64 {

@@ -46,6 +46,20 @@ func (s *Scheduler) fail(e *engine, ev EngineObserved) {
 	}
 }
 
+// retriesElsewhere reports whether a failing model that no request waits for should leave other engines alone, because
+// it can get a worker where it displaces nothing.
+func (s *Scheduler) retriesElsewhere(d waitingModel, p *wakeup) bool {
+	m, c := d.model, d.model.class
+	isRetry := p.isNew && m.failures > 0 && len(m.queue) == 0
+	if !isRetry || len(p.victims) == 0 || c.awaitingGPUsSince != 0 {
+		return false
+	}
+	if !slices.ContainsFunc(c.workers, (*worker).isVacant) { // Otherwise it waits out its backoff on that one.
+		c.claimSlot(s.now, capacity.FailedStarts)
+	}
+	return true
+}
+
 // broken reports whether the model's requests are refused, because it keeps failing and has nothing to fall back on.
 func (m *model) broken(now work.Time) bool {
 	return m.brokenUntil > now && !m.OnTrial && !m.hasReadyEngine()

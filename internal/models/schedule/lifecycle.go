@@ -14,6 +14,7 @@ import (
 func (s *Scheduler) unload(m *model, why Reason) {
 	m.unloaded, m.class.pool.stale = true, true
 	s.endStandby(m.current, done)
+	m.dropResidents()
 	s.refuseWhere(m, work.CodeConflict.Reasonf("model %s was unloaded before it was ready", m.Name),
 		func(r *request) bool { return r.IsLoadCommand })
 	for _, e := range m.engines {

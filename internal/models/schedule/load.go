@@ -75,7 +75,9 @@ func (r *request) recordEnd(now work.Time) {
 		e.kvCacheWaits.Add(now)
 	}
 	avoidable := len(e.occupants()) > 1 || len(m.engines) < m.MaxReplicas // More GPUs could have helped.
-	m.class.pool.recordOutcome(now, missed && avoidable, wall > 1.1*solo)
+	if !m.staysApart() {
+		m.class.pool.recordOutcome(now, missed && avoidable, wall > 1.1*solo)
+	}
 	for _, d := range e.devices() {
 		d.requests.Add(now)
 		if missed {
@@ -125,17 +127,13 @@ func (s *planner) estimateLoads() {
 	for _, c := range s.classes {
 		c.assignHomes()
 		c.coldModelsDutyCycle = 0
-		kept := cacheDecayPerMille
-		if slices.ContainsFunc(c.workers, (*worker).isSurplus) {
-			kept = shrinkingCacheDecayPerMille
-		}
 		for _, m := range c.models {
 			m.historyTokens = m.refreshHistoryTokens(s.now) / max(count(m.engines, (*engine).staysOnGPUs), 1)
 			if len(m.engines) == 0 && (m.inUse(s.now) || m.totalRequests == 0) {
 				c.coldModelsDutyCycle += m.DutyCycle()
 			}
 			if running, known := m.PeakTokens(); known && m.inUse(s.now) {
-				m.kvTokens = max(m.kvTokens*kept/1000, m.calibrateKV(max(running, m.historyTokens*5/4)))
+				m.kvTokens = max(m.kvTokens*cacheDecayPerMille/1000, m.calibrateKV(max(running, m.historyTokens*5/4)))
 			}
 		}
 	}

@@ -168,11 +168,6 @@ func (e *engine) awakeFootprint() int64 {
 	return max(left, (room+1)/2) // At least half, even if sleeping engines must be stopped.
 }
 
-// canStayAwake reports whether the engine fits beside all the others on its GPUs while they are awake.
-func (e *engine) canStayAwake() bool {
-	return e.awakeFootprint() <= e.availableMiB((*engine).awakeFootprint)
-}
-
 // blockedByPinned reports whether pinned (always awake) models leave the engine no room to be awake.
 func (e *engine) blockedByPinned() bool {
 	return e.awakeFootprint() > e.availableMiB((*engine).pinnedMiB)

@@ -39,21 +39,25 @@ type service struct {
 	outstandingRequests int        // queued and in flight
 	engines             []*engine
 	load.Traffic
-	speed              load.Speed
-	storedCost         load.Cost       // from before a restart
-	replicas           layout.Replicas // from the plan
-	replicaPeak        load.Peak
-	sequentialRequests int       // in a row that found no other open
-	usedMinutes        int       // see Demand
-	countedAt          work.Time // when the last of those began
-	totalRequests      int
-	usedUntil          work.Time                // it counts as in use until then
-	historyTokens      int                      // KV tokens of cached conversations that are likely to continue, on each replica
-	conversations      map[uint64]*conversation // by RequestArrived.AffinityKey
-	shedsUntil         work.Time                // it counts as overloaded until then; see shedLoad
-	fair               fairQueue
-	lastUsed           work.Time // when a request last ended, or an engine completed its start
-	unloaded           bool      // by an operator or by its TTL, and not requested since
+	speed                 load.Speed
+	storedCost            load.Cost       // from before a restart
+	replicas              layout.Replicas // from the plan
+	residents             int             // its resident replicas; 0 if it shares workers
+	residentPeak          load.Peak
+	replicaPeak           load.Peak
+	sequentialRequests    int       // in a row that found no other open
+	usedMinutes           int       // see Demand
+	countedAt             work.Time // when the last of those began
+	totalRequests         int
+	usedUntil             work.Time                // it counts as in use until then
+	historyTokens         int                      // KV tokens of cached conversations that are likely to continue, on each replica
+	conversations         map[uint64]*conversation // by RequestArrived.AffinityKey
+	followUps             []*conversation          // the recent turns that continued one, oldest first
+	conversationsPrunedAt work.Time
+	shedsUntil            work.Time // it counts as overloaded until then; see shedLoad
+	fair                  fairQueue
+	lastUsed              work.Time // when a request last ended, or an engine completed its start
+	unloaded              bool      // by an operator or by its TTL, and not requested since
 
 	home         *worker           // see assignHomes; nil if any will do
 	reservedSlot slot              // engines there were displaced for this model, so it is served first
@@ -141,6 +145,7 @@ func (s *Scheduler) setModels(all []Model) {
 func (s *Scheduler) removeModel(m *model) {
 	delete(s.pastDemand, m.Name)
 	m.Pinned, m.MinReplicas, m.lastGivenWay = false, 0, nil
+	m.dropResidents()
 	for len(m.queue) > 0 {
 		s.refuse(m.queue[0], work.CodeNotFound.Reasonf("model %s was removed", m.Name), 0)
 	}

@@ -58,10 +58,10 @@ func (s *planner) NeededReplicas() map[string]int {
 
 func (s *planner) estimateNeed(p *pool) Need {
 	d := s.describe(p, func(m *model) bool { return s.isPlanned(m) && !m.Class.Request.NeedsNoGPU() })
-	needed, held := layout.Needed(d.Input), layout.Predict(d.Input, d.present)
+	needed, held := s.neededLayout(p, d), layout.Predict(d.Input, d.present)
 	ended := p.ended.Recent(s.now)
 	if ended >= minMeasuredRequests {
-		held.Misses = p.bad.Recent(s.now) / ended
+		held.Misses, held.WorstKindExcess = p.bad.Recent(s.now)/ended, 0
 	}
 	if held.GPUs < needed.GPUs && held.Fits && (held.Misses <= needed.Misses || held.Suffices()) {
 		needed = held
@@ -82,6 +82,32 @@ func (s *planner) estimateNeed(p *pool) Need {
 	}
 	n.HeldBecause = strings.Join(causes, ", and ")
 	return n
+}
+
+// neededLayout is the smallest that keeps the SLOs. Resident replicas count as they are: their number has hysteresis,
+// whereas a search would add and drop a wide replica whenever a model's rate crosses its capacity.
+func (s *planner) neededLayout(p *pool, d description) layout.Layout {
+	shared, rate, sharedRate := d.Input, 0.0, 0.0
+	shared.Models = nil
+	residents := make(layout.Workers, len(d.classes))
+	for i, m := range d.models {
+		x := d.Models[i]
+		rate += x.Rate
+		if m.residents > 0 && p.rentsGPUs {
+			residents[x.Class] += m.residents
+		} else {
+			shared.Models, sharedRate = append(shared.Models, x), sharedRate+x.Rate
+		}
+	}
+	l := layout.Needed(shared)
+	if sharedRate < rate {
+		l.Misses, l.WorstKindExcess = l.Misses*sharedRate/rate, l.WorstKindExcess*sharedRate/rate
+	}
+	for class, n := range residents {
+		l.Workers[class] += n
+		l.GPUs += float64(n) * d.Classes[class].GPUs
+	}
+	return l
 }
 
 // heldBecause is the cause of a class's last worker.

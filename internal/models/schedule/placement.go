@@ -83,7 +83,7 @@ func (e *engine) interference() (sum float64) {
 
 	if c := e.worker.class; c != m.class && !e.worker.isPackingTarget(m.class) {
 		// Penalise borrowing another class's worker, because that class's cold models will need it.
-		sum += layout.FutureInterference(self, c.coldModelsDutyCycle/float64(len(c.workers)))
+		sum += layout.FutureInterference(self, c.coldModelsDutyCycle/float64(max(c.sharedSize(), 1)))
 	}
 	// Divide out the engine's own load, so that one threshold suits both busy and quiet models.
 	return sum / (m.DutyCycle() + m.contentionSensitivity())
@@ -131,7 +131,7 @@ func (s *Scheduler) coldStartCandidates(waiting waitingModel) (all []*engine) {
 	m, minInterference := waiting.model, math.Inf(1)
 	var scores []float64
 	s.shortlist(m, func(gpus slot) bool {
-		if m.runsOn(gpus, nil) || s.wouldOvertakeStart(gpus, m) || s.awaitedByOwnClass(gpus.worker, m) {
+		if m.runsOn(gpus, nil) {
 			return false
 		}
 		e := defaultEngine(gpus, m)
@@ -151,9 +151,6 @@ func (s *Scheduler) coldStartCandidates(waiting waitingModel) (all []*engine) {
 	}
 
 	patience := min(bestSlotPatience*m.timesOn(all[0].worker).Start, maxColdWait/2)
-	if s.cfg.Autoscaled {
-		patience = min(patience, autoscaledPatience)
-	}
 	// Offer only the slots that are nearly the best, until the model has waited too long.
 	offered := all[:0]
 	for i, e := range all {
@@ -162,13 +159,6 @@ func (s *Scheduler) coldStartCandidates(waiting waitingModel) (all []*engine) {
 		}
 	}
 	return offered
-}
-
-// wouldOvertakeStart reports whether a new engine would pass a suspended start, whose clients would then give up. That
-// is avoided where workers can be added.
-func (s *planner) wouldOvertakeStart(gpus slot, m *model) bool {
-	isAwaited := func(x *engine) bool { return x.Phase() == phase.Suspended && x.neededAwake() }
-	return s.cfg.Autoscaled && len(m.class.workers) > 1 && slices.ContainsFunc(gpus.occupants(), isAwaited)
 }
 
 // isPackingTarget reports whether the models of another class, the borrower, should be packed onto w. A class is a set
@@ -184,9 +174,4 @@ func (w *worker) isPackingTarget(borrower *class) bool {
 // sharesHostWithMinimumReplica reports whether one host's failure would take a new engine and another minimum replica.
 func (e *engine) sharesHostWithMinimumReplica() bool {
 	return e.model.MinReplicas > 1 && e.model.hasEngine(func(x *engine) bool { return x.usable() && x.pinned() && x.worker.Host == e.worker.Host })
-}
-
-// awaitedByOwnClass reports whether a narrower model should leave an empty worker to the models that it was requested for.
-func (s *planner) awaitedByOwnClass(w *worker, m *model) bool {
-	return len(w.engines) == 0 && w.class != m.class && s.startBacklog(w.class) > 0
 }

@@ -2,7 +2,6 @@ package schedule
 
 import (
 	"slices"
-	"time"
 
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/layout"
@@ -29,7 +28,7 @@ func (s *planner) replacementGain(old, replacement *engine, oldInterference, new
 		margin = slowMoveMargin * oldInterference
 	}
 	switch {
-	case old.awayFromHome(), old.onDisk() && replacement.slot != old.slot && replacement.canStayAwake():
+	case old.awayFromHome():
 		return 1 / (1 + newInterference)
 	case old.worker.isSurplus() && replacement.worker != old.worker && m.inUse(s.now):
 		return 5 + 1/(1+newInterference) // Move off a worker that is being scaled down.
@@ -53,9 +52,6 @@ func (e *engine) replacementReason(next *engine) Reason {
 	}
 	if e.awayFromHome() {
 		return because(Moved, "the sleeping engines of all %d models fit only in another layout", len(e.model.class.models))
-	}
-	if e.onDisk() && next.slot != e.slot && next.canStayAwake() {
-		return because(Moved, "it can stay awake there, instead of reloading for %s", e.diskWakeTime().Round(time.Second))
 	}
 	if next.slot == e.slot {
 		return because(Resized, "its KV cache goes from %d to %d MiB, with %d more in host memory", e.kvMiB, next.kvMiB, next.offloadMiB)

@@ -41,7 +41,6 @@ func TestReplacementSaysWhatItImproves(t *testing.T) {
 		"its worker is being emptied":    func(_ *world, old, _ *engine) { old.worker.evacuating = true },
 		"another layout":                 func(_ *world, old, next *engine) { old.model.home = next.worker },
 		"its latest revision takes over": func(w *world, _, _ *engine) { w.play(t, "models a sleeps disk program=new") },
-		"instead of reloading":           func(w *world, _, _ *engine) { w.step(SleepModel{Model: "a", ToDisk: true}); w.wait(time.Second) },
 	} {
 		w := playing(t, "a sleeps disk", "worker 1 awake=a; worker 2")
 		old := w.s.engine(1, "a")

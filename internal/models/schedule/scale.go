@@ -16,12 +16,14 @@ import (
 func (s *Scheduler) scale(c *class) {
 	s.releaseDrained(c)
 	own, borrowed := s.countSlots(c)
-	c.slots = own + borrowed
+	housed, lacking := c.countHoused()
+	own -= housed
+	c.slots, c.housed = own+borrowed, housed
 	if own < c.maxReplicas && s.lacksSlotForRequests(c) {
 		c.claimSlot(s.now, capacity.NoPlace)
 	}
 
-	situation := capacity.Situation{HasModels: len(c.models) > 0, Active: s.isActive(c), Present: own, BorrowedSlots: borrowed, Limit: math.MaxInt}
+	situation := capacity.Situation{HasModels: len(c.models) > 0, Active: s.hasSharingActive(c), Present: own, Housed: housed, Lacking: lacking, BorrowedSlots: borrowed, Limit: math.MaxInt}
 	situation.MayPrewarm = c.account.LacksTaken() && s.couldPrewarm(c) // The second looks at all models.
 	if d := s.displacement; d != nil && d.caps(c) {                    // Workers are being drained for another class.
 		situation.Limit = d.maxWorkers[c]
@@ -38,8 +40,13 @@ func (s *Scheduler) scale(c *class) {
 	if d.Workers > 0 { // Make sure that the scheduler runs again even if no event arrives.
 		s.dueOrSetTimer(s.lastBackgroundRound.Add(backgroundInterval))
 	}
-	s.markSurplus(c, own-d.Workers-d.Spare)
+	s.markSurplus(c, d.Surplus)
 	s.releaseSurplus(c)
+}
+
+// hasSharingActive reports whether a model of the class needs a shared worker now.
+func (s *planner) hasSharingActive(c *class) bool {
+	return slices.ContainsFunc(s.active, func(m *model) bool { return m.class == c && !m.staysApart() && !m.hasEngine((*engine).ownsWorker) })
 }
 
 // couldPrewarm reports whether one more of the class's workers, on owned GPUs, could start a model that is cold.
@@ -59,7 +66,7 @@ func (s *workerSet) countSlots(c *class) (own, borrowed int) {
 		case !w.schedulable() || !c.ownsOrBorrows(w):
 		case w.class == c:
 			own++
-		case !w.isSurplus():
+		case !w.isSurplus() && !w.isResident():
 			borrowed += len(w.slots(c))
 		}
 	}
@@ -75,7 +82,7 @@ func (s *planner) lacksSlotForRequests(c *class) bool {
 	isBusy := func(gpus slot) bool { return gpus.contended() || slices.ContainsFunc(gpus.occupants(), (*engine).busy) }
 	busy := 0
 	for _, w := range s.workers {
-		if w.schedulable() && c.ownsOrBorrows(w) {
+		if w.schedulable() && c.ownsOrBorrows(w) && !w.isResident() {
 			busy += count(w.slots(c), isBusy)
 		}
 	}
@@ -104,16 +111,13 @@ func (s *planner) markSurplus(c *class, excess int) {
 	var marked, others []*worker
 	for _, w := range c.workers {
 		switch {
-		case excess <= 0 || !w.schedulable() || s.cfg.keepsWarm(w):
+		case excess <= 0 || !w.schedulable() || s.cfg.keepsWarm(w) || w.isResident():
 			w.stay(surplus)
 		case w.isSurplus():
 			marked = append(marked, w)
 		case !w.hasPinned() && (w.AlsoClasses == nil || !w.hasEngine(isLastReplicaInUse(s.now))):
 			others = append(others, w)
 		}
-	}
-	if excess > 1 && slices.ContainsFunc(marked, func(w *worker) bool { return s.now > w.exit.since.Add(maxScaleDownTime) }) {
-		excess-- // The others lack room that the plan does not know of, so one more stays to take the rest.
 	}
 	for len(marked) > max(excess, 0) {
 		w := slices.MaxFunc(marked, leavesFirst)
@@ -122,11 +126,7 @@ func (s *planner) markSurplus(c *class, excess int) {
 	}
 	for len(marked) < excess && len(others) > 0 && s.startBacklog(c) == 0 {
 		w := slices.MinFunc(others, leavesFirst)
-		grace := s.cfg.WorkerIdleTimeout // A new worker may be there to prewarm models.
-		if c.account.Hold() > 0 && s.cfg.Autoscaled {
-			grace /= 5
-		}
-		if !s.dueOrSetTimer(w.joinedAt.Add(grace)) {
+		if !s.dueOrSetTimer(w.joinedAt.Add(s.cfg.WorkerIdleTimeout)) { // A new worker may be there to prewarm models.
 			return
 		}
 		w.leave(s.now, surplus, because(ScaledDown, "the load needs %d of %d workers", c.desired.Workers, len(c.workers)))
@@ -146,9 +146,13 @@ func leavesFirst(a, b *worker) int {
 	}
 	// Packing a model's minimum replicas onto one node would undo their purpose.
 	isRedundancy := func(e *engine) bool { return e.model.MinReplicas > 1 && e.usable() && e.pinned() }
+	// No other engine can join one that was resident, so its worker cannot take those of another.
+	fillsGPUs := func(e *engine) bool {
+		return e.usable() && e.kvMiB > 0 && e.awakeMiB+e.asleepMiB > e.worker.capacity()
+	}
 	return cmp.Or(trueFirst(a.Cordoned, b.Cordoned), trueFirst(len(a.engines) == 0, len(b.engines) == 0),
 		trueFirst(!a.hasEngine(isRedundancy), !b.hasEngine(isRedundancy)),
-		keptOnHost(a)-keptOnHost(b), cmp.Compare(a.pressure(), b.pressure()), cmp.Compare(b.ID, a.ID))
+		trueFirst(a.hasEngine(fillsGPUs), b.hasEngine(fillsGPUs)), keptOnHost(a)-keptOnHost(b), cmp.Compare(a.pressure(), b.pressure()), cmp.Compare(b.ID, a.ID))
 }
 
 // releaseSurplus releases the surplus workers on which no model in use depends.
@@ -183,14 +187,27 @@ func (s *Scheduler) retireExtraReplica(m *model) {
 		return
 	}
 	spare := slices.DeleteFunc(slices.Clone(m.engines), func(e *engine) bool {
-		unwanted := e.worker.isSurplus() || n > m.replicas.Most && (s.cfg.Autoscaled || e.overcrowded(s.now))
+		isCostly := s.cfg.Autoscaled || e.resident || e.overcrowded(s.now)
+		unwanted := e.worker.isSurplus() || n > m.replicas.Most && isCostly
 		return !e.upToDate() || e.pinned() || !unwanted || s.now < e.readyAt.Add(s.cfg.WorkerIdleTimeout/2)
 	})
-	if len(spare) > 0 {
-		slices.MinFunc(spare, func(a, b *engine) int {
-			return cmp.Or(trueFirst(a.worker.isSurplus(), b.worker.isSurplus()), cmp.Compare(b.interference(), a.interference()))
-		}).retire(because(ScaledDown, "the load needs %d of its %d replicas", max(m.replicas.Least, 1), n))
+	if len(spare) == 0 {
+		return
 	}
+	e := slices.MinFunc(spare, func(a, b *engine) int {
+		if a.resident && b.resident {
+			return leavesFirst(a.worker, b.worker)
+		}
+		return cmp.Or(trueFirst(!a.resident, !b.resident), trueFirst(a.worker.isSurplus(), b.worker.isSurplus()), cmp.Compare(b.interference(), a.interference()))
+	})
+	if e.resident && count(m.engines, (*engine).ownsWorker) <= m.residents {
+		return
+	}
+	why := because(ScaledDown, "the load needs %d of its %d replicas", max(m.replicas.Least, 1), n)
+	if e.resident {
+		e.worker.leave(s.now, draining, why)
+	}
+	e.retire(why)
 }
 
 func (c Config) keepsWarm(w *worker) bool {

@@ -117,6 +117,9 @@ func (w *world) directive(d *datadriven.TestData) error {
 		w.step(StartStalled{WorkerID(id(0)), strings.ReplaceAll(args[1], "/", "\t"), true})
 	case "keep-warm":
 		w.s.cfg.Autoscaled = false
+		for _, p := range w.s.pools {
+			p.rentsGPUs = false
+		}
 	case "no-prewarming":
 		w.s.cfg.NoPrewarm = true
 	case "over": // ID...

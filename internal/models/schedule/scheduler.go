@@ -195,9 +195,11 @@ func (s *Scheduler) wakeWaitingModels() {
 	for _, c := range s.classes {
 		c.slotShortfall, c.hasUnplaceableModel = 0, false
 	}
+	s.houseResidents(false /* inFullPools */)
 	for _, d := range s.collectWaitingModels() {
 		s.serve(d)
 	}
+	s.houseResidents(true /* inFullPools */)
 }
 
 // answerQueues dispatches or refuses the queued requests that need not wait any longer.

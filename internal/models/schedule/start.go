@@ -19,6 +19,14 @@ func (m *model) hasReadyEngine() bool {
 // startProgressing reports whether the engine is starting, and neither suspended nor stalled.
 func (e *engine) startProgressing() bool { return e.Phase() == phase.Starting && !e.stalled }
 
+// canSuspendStart reports whether the engine's start can wait for a neighbour's request. A suspended start keeps the GPU
+// memory that it has allocated. If that cannot be measured, it must stop instead.
+func (e *engine) canSuspendStart() bool {
+	w := e.worker
+	isMeasured := w.Fake || w.reportsGPUMemory || w.UsableGPUMiB == 0
+	return w.CanSuspendStart && !e.model.RunByDaemon && isMeasured
+}
+
 // clashesWithStart reports whether a planned start must let another on its GPUs end first. An engine that is given a
 // fraction of the GPU sizes its KV cache by how free memory falls during its start, and fails if others change that.
 func (p *wakeup) clashesWithStart() bool {
@@ -114,11 +122,11 @@ func (e *engine) startProgress(now work.Time) (spent, expected time.Duration) {
 }
 
 // mustComplete reports whether a start is no longer interrupted for its neighbours' requests. That is so if its own
-// clients are about to give up, or if it is well under way and a worker cannot be given back without it.
+// clients are about to give up, or if a worker cannot be given back without it.
 func (e *engine) mustComplete(now work.Time) bool {
 	spent, expected := e.startProgress(now)
 	m := e.model
 	urgent := len(m.engines) == 1 && len(m.queue) > 0 && now.Add(expected-spent) > m.queue[0].arrived.Add(maxColdWait) && expected < maxColdWait
-	freesWorker := e.replaces() != nil && e.replaces().worker.isSurplus() && spent > expected/youngStartDivisor
+	freesWorker := e.replaces() != nil && e.replaces().worker.isSurplus()
 	return e.startProgressing() && (urgent || freesWorker) && spent < 2*expected
 }

@@ -18,6 +18,10 @@ type pool struct {
 	hasPinned bool
 	requested bool // it has had requests since
 
+	residents []*model // and those that were until lately
+	rentsGPUs bool     // see Config.Autoscaled
+	isFull    bool     // a class waits for GPUs
+
 	present             layout.Layout // the prediction for its workers
 	unsettledAt         work.Time     // when its engines were last on the move, so that the prediction did not apply
 	late, foreseen      load.Counter  // misses that were measured and predicted, on a slower clock
@@ -32,7 +36,7 @@ type pool struct {
 func (s *planner) pool(name string) *pool {
 	i := slices.IndexFunc(s.pools, func(p *pool) bool { return p.name == name })
 	if i < 0 {
-		i, s.pools = len(s.pools), append(s.pools, &pool{name: name})
+		i, s.pools = len(s.pools), append(s.pools, &pool{name: name, rentsGPUs: s.cfg.Autoscaled})
 	}
 	return s.pools[i]
 }
@@ -81,14 +85,20 @@ func (s *planner) updateTarget(p *pool) {
 		s.estimateRates()
 	}
 	p.plannedAt, p.stale, p.requested = s.now, false, false
-	d := s.describe(p, s.isPlanned)
+	p.isFull = slices.ContainsFunc(s.classes, func(c *class) bool { return c.pool == p && c.awaitingGPUsSince != 0 })
+	s.countResidents(p)
+	d := s.describe(p, func(m *model) bool { return s.isPlanned(m) && !m.staysApart() })
 	for i, m := range d.models {
 		d.Models[i].Saturated = m.saturatedReplicas(s.now)
 	}
 	d.Unused = s.describeUnused(d)
 	kept := slices.Clone(d.present)
 	for i, c := range d.classes {
-		kept[i] -= count(c.workers, (*worker).isSurplus)
+		if housed, _ := c.countHoused(); p.separatesKinds() {
+			d.present[i] -= housed
+			kept[i] -= housed
+		}
+		kept[i] = max(kept[i]-count(c.workers, (*worker).isSurplus), 0)
 	}
 	target := layout.Plan(d.Input, d.present, kept)
 	p.present, p.hasPinned = target.Present, slices.ContainsFunc(d.models, func(m *model) bool { return m.Pinned })
@@ -98,11 +108,13 @@ func (s *planner) updateTarget(p *pool) {
 		c.maxReplicas = 0
 		for _, m := range c.models {
 			m.replicas = layout.Replicas{}
-			if m.inUse(s.now) {
+			if m.staysApart() {
+				m.replicas = layout.Replicas{Least: m.residents, Most: m.residents, Alone: true, Suffice: m.residents < m.MaxReplicas}
+			} else if m.inUse(s.now) {
 				c.maxReplicas += m.MaxReplicas
 			}
 		}
-		s.setTarget(c, target.Hold[i]-d.present[i]+c.size(), target.Spare[i]-d.present[i]+c.size())
+		s.setTarget(c, target.Hold[i]-d.present[i], target.Spare[i]-d.present[i])
 		c.widens = target.Widen == i
 		workers += len(c.workers)
 		moving += count(c.workers, func(w *worker) bool {
@@ -114,14 +126,20 @@ func (s *planner) updateTarget(p *pool) {
 	}
 	for i, m := range d.models {
 		m.replicas = target.Replicas[i]
-		m.replicas.Most = m.replicaPeak.Add(s.now, s.cfg.WorkerIdleTimeout/2, m.replicas.Most)
+		m.replicas.Most = max(m.replicaPeak.Add(s.now, s.cfg.WorkerIdleTimeout/2, m.replicas.Most), m.residents)
 	}
 }
 
-// setTarget gives a class its part of the plan.
-func (s *planner) setTarget(c *class, hold, spare int) {
+// setTarget gives a class its part of the plan, which is to change its workers by these numbers.
+func (s *planner) setTarget(c *class, holdChange, spareChange int) {
+	housed, lacking := c.countHoused()
+	shared := c.size() - housed
+	if c.pool.isFull { // The plan has counted these replicas too.
+		holdChange, spareChange = holdChange-lacking, spareChange-lacking
+	}
 	c.account.Replan(s.now, s.cfg.WorkerIdleTimeout/2, capacity.Plan{
-		Hold: hold, Spare: spare, Present: c.size(), InUse: c.maxReplicas > 0, Active: s.isActive(c), Evicts: s.evictsBesideFreeGPUs(c),
+		Hold: shared + holdChange, Spare: shared + spareChange, Present: shared,
+		InUse: c.maxReplicas > 0, Active: s.isActive(c), Evicts: s.evictsBesideFreeGPUs(c),
 	})
 }
 
@@ -135,12 +153,12 @@ func (s *planner) evictsBesideFreeGPUs(c *class) bool {
 
 func (s *planner) isPlanned(m *model) bool { return m.inUse(s.now) && !m.broken(s.now) }
 
-// describeUnused lists the models that are not in use, but are kept warm while others of their class are.
+// describeUnused lists the models that are not in use, but are kept warm while others of their pool are.
 func (s *planner) describeUnused(d description) (all []layout.Model) {
+	if s.cfg.Autoscaled || len(d.models) == 0 {
+		return nil
+	}
 	for i, c := range d.classes {
-		if s.cfg.Autoscaled || !slices.ContainsFunc(c.models, s.isPlanned) {
-			continue
-		}
 		for _, m := range c.models {
 			if !m.inUse(s.now) && (m.hasEngine((*engine).usable) || m.awaitsPrewarm() && !s.cfg.NoPrewarm && m.failures == 0) {
 				all = append(all, s.describeModel(m, i))

@@ -70,25 +70,23 @@ const (
 	slowSwitchTime         = 3 * time.Second            // A sleep and a wake then take a third of the default TTFT limit.
 	minEvictionsForLayout  = 2                          // One may be due to a cache that is about to shrink.
 	bestSlotPatience       = 3                          // A model waits this many starts for a good slot, since moving later costs more.
-	autoscaledPatience     = 120 * time.Second          // Where workers come and go, a place is not for long.
 )
 
 // Caches, background starts and replacements.
 const (
-	spareRequests               = 4                // Even a quiet model gets cache for a burst of this many.
-	hostCacheFactor             = 3                // The host cache also holds conversations between their turns.
-	cacheDecayPerMille          = 997              // At one step a round, the demand for KV cache halves in 40 minutes of lighter use.
-	shrinkingCacheDecayPerMille = 970              // While it costs GPUs, it halves in four.
-	backgroundInterval          = 10 * time.Second // A round looks at every model and slot, and a start takes several times as long.
-	lullTime                    = 5 * time.Minute  // A worker that is idle for this long is between sessions.
-	youngStartDivisor           = 3                // A start that has had less than this part of its time is cheaper to repeat than to move later.
-	minPopularRequests          = 3                // With fewer recent requests, reloading another model's engine is good enough.
-	mostlyAwake                 = 0.5              // An engine with a higher duty cycle cannot sleep through another's start.
-	likelyRequests              = 0.3              // Nor can one that expects this many requests during it.
-	maxSuspendedStarts          = 4                // A successor that takes this many starts only holds memory.
-	roundsBeforeRestart         = 3                // The pool gets this many rounds to grant a worker for a successor.
-	collapsedMissRate           = 0.25             // Moving one engine away does not cure a GPU with so many misses.
-	restartMissRate             = 0.04             // Above this, restarting an engine does less harm than keeping it.
+	spareRequests       = 4                // Even a quiet model gets cache for a burst of this many.
+	hostCacheFactor     = 3                // The host cache also holds conversations between their turns.
+	cacheDecayPerMille  = 997              // At one step a round, the demand for KV cache halves in 40 minutes of lighter use.
+	backgroundInterval  = 10 * time.Second // A round looks at every model and slot, and a start takes several times as long.
+	lullTime            = 5 * time.Minute  // A worker that is idle for this long is between sessions.
+	youngStartDivisor   = 3                // A start that has had less than this part of its time is cheaper to repeat than to move later.
+	minPopularRequests  = 3                // With fewer recent requests, reloading another model's engine is good enough.
+	mostlyAwake         = 0.5              // An engine with a higher duty cycle cannot sleep through another's start.
+	likelyRequests      = 0.3              // Nor can one that expects this many requests during it.
+	maxSuspendedStarts  = 4                // A successor that takes this many starts only holds memory.
+	roundsBeforeRestart = 3                // The pool gets this many rounds to grant a worker for a successor.
+	collapsedMissRate   = 0.25             // Moving one engine away does not cure a GPU with so many misses.
+	restartMissRate     = 0.04             // Above this, restarting an engine does less harm than keeping it.
 )
 
 // Host memory and disk.
@@ -138,17 +136,17 @@ const (
 
 // Workers.
 const (
-	swampedShare     = 0.5              // Late models that need this share of the slots do not wait for the plan.
-	maxStartBacklog  = 35 * time.Second // With more for each slot, starts queue until clients give up.
-	maxScaleDownTime = 30 * time.Minute // Even large models have moved by then.
-	maxMissRate      = 0.01             // GPUs count as overcrowded well before 5 % of requests miss an SLO.
-	maxIdleTimeouts  = 6                // Each request keeps a model in use for one more Config.WorkerIdleTimeout, up to this many.
-	releaseLeadTime  = 2 * time.Second  // A preempted worker needs this long to exit before its deadline.
-	newNodePatience  = 10 * time.Minute // An autoscaler gets this long to add a node before a drain crowds models together.
-	blockedGrace     = 2 * time.Second  // The pool gets this long to find a GPU before workers are drained.
-	grantTimeout     = 10 * time.Second // The pool gets this long to hand over the freed GPUs.
-	minServeTime     = 5 * time.Second  // A busy worker serves this long, plus as long as it took to start, to pay for that.
-	firstStartGrace  = 2 * time.Minute  // It covers a usual start, and doubles after each aborted one.
+	swampedShare    = 0.5              // Late models that need this share of the slots do not wait for the plan.
+	maxStartBacklog = 35 * time.Second // With more for each slot, starts queue until clients give up.
+	maxMissRate     = 0.01             // GPUs count as overcrowded well before 5 % of requests miss an SLO.
+	residentWindows = 2                // A resident replica outlasts its load by so many Config.WorkerIdleTimeout, since bursts return.
+	maxIdleTimeouts = 6                // Each request keeps a model in use for one more Config.WorkerIdleTimeout, up to this many.
+	releaseLeadTime = 2 * time.Second  // A preempted worker needs this long to exit before its deadline.
+	newNodePatience = 10 * time.Minute // An autoscaler gets this long to add a node before a drain crowds models together.
+	blockedGrace    = 2 * time.Second  // The pool gets this long to find a GPU before workers are drained.
+	grantTimeout    = 10 * time.Second // The pool gets this long to hand over the freed GPUs.
+	minServeTime    = 5 * time.Second  // A busy worker serves this long, plus as long as it took to start, to pay for that.
+	firstStartGrace = 2 * time.Minute  // It covers a usual start, and doubles after each aborted one.
 )
 
 // Failures.

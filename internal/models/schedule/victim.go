@@ -262,9 +262,7 @@ func (s *victimSelector) asVictim(e *engine, waiting waitingModel, p *wakeup) (v
 func (s *victimSelector) startingEngineAsVictim(e *engine, waiting waitingModel, p *wakeup) (victim, bool) {
 	w := e.worker
 	v := victim{engine: e, freesMiB: e.gpu.MiB() - e.suspendedStartMiB, availableAt: s.now, delayCost: typicalRequestTime}
-	// A suspended start keeps the GPU memory that it has allocated. If that cannot be measured, it must stop instead.
-	memoryUnmeasured := !w.Fake && !w.reportsGPUMemory && w.UsableGPUMiB > 0
-	v.mustStop = !w.CanSuspendStart || e.model.RunByDaemon || memoryUnmeasured
+	v.mustStop = !e.canSuspendStart()
 	if v.mustStop {
 		v.freesMiB = e.gpu.MiB()
 	}

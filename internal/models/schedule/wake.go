@@ -158,6 +158,11 @@ func (s *Scheduler) serve(d waitingModel) {
 		m.class.slotShortfall += s.gpuShare(m)
 		return
 	}
+	if m.staysApart() && d.pausedEngine == nil && (d.extraReplica || len(m.engines) == 0) { // houseResidents starts its engines.
+		if !m.hasEngine(func(e *engine) bool { return e.usable() && e.Desired() == Asleep }) {
+			return
+		}
+	}
 	p := s.bestWakeup(d)
 	forBacklog := d.extraReplica && len(m.queue) > 0 && m.queue[0].Backlog // That takes no memory from models in use.
 	if p == nil || forBacklog && slices.ContainsFunc(p.victims, func(v victim) bool { return v.model.inUse(s.now) }) {
@@ -175,7 +180,7 @@ func (s *Scheduler) serve(d waitingModel) {
 		m.class.slotShortfall += s.gpuShare(m)
 		return
 	}
-	if s.awaitsFreeGPU(d, p) {
+	if s.awaitsFreeGPU(d, p) || s.retriesElsewhere(d, p) {
 		return
 	}
 	started := s.execute(d, p)
@@ -257,7 +262,7 @@ func (s *Scheduler) isEligible(w *worker, m *model) bool {
 	c := m.class
 	return w.schedulable() &&
 		w.canRun(m) &&
-		(c.ownsOrBorrows(w) || c.awaitingGPUsSince != 0 && s.dueOrSetTimer(c.awaitingGPUsSince.Add(blockedGrace)))
+		(c.ownsOrBorrows(w) && w.welcomes(m) || c.awaitingGPUsSince != 0 && s.dueOrSetTimer(c.awaitingGPUsSince.Add(blockedGrace)))
 }
 
 // runsOn reports whether the model has a replica on any GPU of a slot, apart from one engine.
@@ -285,7 +290,9 @@ func (s *Scheduler) canReload(e *engine, d waitingModel) bool {
 	m := d.model
 	available := e.usable() && !e.neededByWaitingModel && !e.model.Pinned
 	needsOwnEngine := m.startWithOthersAsleep || m.Pinned
-	if !e.CanReloadWeights || !available || needsOwnEngine {
+	// A reload leaves as many models cold as before. Two popular ones would pass one engine back and forth for ever.
+	isSoonMissed := e.model.Recent(s.now) >= minPopularRequests
+	if !e.CanReloadWeights || !available || needsOwnEngine || isSoonMissed {
 		return false
 	}
 	if e.Settled() && !e.neededAwake() {
@@ -306,9 +313,6 @@ func (s *Scheduler) wakeupFor(d waitingModel, e *engine, isNew bool) *wakeup {
 		// A start holds its memory for long without serving, so it counts twice: here, and in readyAt below.
 		p.duration = times.Start
 		p.score = times.Start + time.Duration(e.interference()*interferenceCost*float64(times.Start))
-		if s.cfg.Autoscaled && s.now > d.due.Add(autoscaledPatience) { // Scale-down is going to move engines anyway.
-			p.score = times.Start + time.Duration(e.interference()*float64(m.TTFT))
-		}
 		if w.isSurplus() || !m.class.ownsOrBorrows(w) { // The worker is being scaled down, or is another class's.
 			p.score += times.Start
 		}
@@ -392,8 +396,8 @@ func (s *Scheduler) execute(d waitingModel, p *wakeup) bool {
 		why = e.replaces().replacementReason(e)
 	case m.standby() != nil && !e.Started():
 		why = m.standby().retirement
-	case d.background && m.wantsReplica():
-		why = because(Prewarmed, "its load needs %d replicas", m.replicas.Least)
+	case d.background && (m.wantsReplica() || e.resident):
+		why = because(Prewarmed, "its load needs %d replicas", max(m.replicas.Least, m.residents))
 	case m.Pinned && m.outstandingRequests == 0:
 		why = because(Prewarmed, "it is pinned, or has minimum copies")
 	case d.background || m.outstandingRequests == 0:

@@ -21,17 +21,19 @@ const (
 	RecentPeak Cause = "the load was higher in the last minutes"
 	FreeGPUs   Cause = "they were free, and make answers faster"
 	Evictions  Cause = "engines were stopped for lack of GPU memory"
+	Resident   Cause = "busy models have GPUs of their own"
 	Rewarm     Cause = "a task had taken a worker, and its models are started again"
 )
 
 // The causes of claims.
 const (
 	NoPlace      Cause = "requests were waiting for a place"
+	Overload     Cause = "a model's replicas could not keep up"
 	WouldStop    Cause = "a start would have stopped another model's engine"
 	SmallCache   Cause = "an engine needs room for a larger KV cache"
 	Rollout      Cause = "a rollout needs room for a new engine"
 	Cordon       Cause = "the models of a cordoned worker need another"
-	FailedStarts Cause = "a model that has worked before fails on its worker"
+	FailedStarts Cause = "a model fails to start, and is tried on another worker"
 )
 
 // The causes of workers that a class has beyond those that it asks for.
@@ -51,7 +53,7 @@ type Claim struct {
 	Until work.Time
 }
 
-// Plan is a class's part of its pool's plan, in workers, with the facts that limit it.
+// Plan is a class's part of its pool's plan, in shared workers, with the facts that limit it.
 type Plan struct {
 	Hold, Spare int // see layout.Target
 	Present     int
@@ -84,10 +86,10 @@ func (a *Account) Replan(now work.Time, window time.Duration, p Plan) {
 	if a.hold > p.Hold {
 		a.holdCause = RecentPeak
 	}
-	switch {
-	case !p.InUse:
+	if !p.InUse {
 		a.hold = 0
-	case p.Spare > p.Present:
+	}
+	if p.Spare > p.Present {
 		a.spare = p.Spare
 	}
 }
@@ -112,6 +114,9 @@ func (a *Account) Resume() (wasForgone bool) {
 	return wasForgone
 }
 
+// ForgetPeak lets the next plan apply at once. Call it when a model stops sharing, since the peak includes its load.
+func (a *Account) ForgetPeak() { a.peak = load.Peak{} }
+
 // NoteTaken counts a worker whose GPUs went to a task. It is replaced from free GPUs if models are cold.
 func (a *Account) NoteTaken() { a.taken++ }
 
@@ -121,17 +126,16 @@ func (a *Account) NoteJoined() { a.taken = max(a.taken-1, 0) }
 // LacksTaken reports whether a worker that was taken has yet to be replaced.
 func (a *Account) LacksTaken() bool { return a.taken > 0 }
 
-// Hold is the workers that the plan gives the class, without any claim.
-func (a *Account) Hold() int { return a.hold }
-
 // Situation is the state of a class in one cycle.
 type Situation struct {
-	HasModels     bool
-	Active        bool // see Plan
-	MayPrewarm    bool // a model that its workers can run is cold, and the pool's free GPUs cost nothing
-	Present       int
-	BorrowedSlots int
-	Limit         int // on its workers, while another class takes their GPUs; math.MaxInt if there is none
+	HasModels  bool
+	Active     bool // a model that shares workers has requests now, or must run
+	MayPrewarm bool // a model that its workers can run is cold, and the pool's free GPUs cost nothing
+
+	Present         int // shared workers
+	Housed, Lacking int // the workers that resident replicas have, and those that they have yet to get
+	BorrowedSlots   int
+	Limit           int // on its workers, while another class takes their GPUs; math.MaxInt if there is none
 }
 
 // Decision is the workers that a class asks for.
@@ -139,25 +143,37 @@ type Decision struct {
 	Workers int // for which it queues
 	Spare   int // further ones, which it takes only from GPUs that no task wants
 	Cause   Cause
+	Surplus int // shared workers that it has too many
 }
 
 // Decide returns the workers that a class asks for now.
 func Decide(now work.Time, a Account, s Situation) Decision {
-	workers, cause := a.hold, a.holdCause
-	if s.Active && s.BorrowedSlots == 0 && workers == 0 { // A request never waits for the plan.
-		workers, cause = 1, NoPlace
+	queued, all, cause := a.shared(now, s)
+	surplus := s.Present - min(all, s.Limit-s.Housed)
+
+	if s.Lacking > 0 { // A shared worker is of no use to a resident replica until it has been emptied.
+		queued, cause = max(queued, max(a.hold, s.Present)+s.Lacking), Resident
 	}
-	if claimed := a.claim.Slots - s.BorrowedSlots; s.HasModels && now < a.claim.Until && claimed > workers {
-		workers, cause = claimed, a.claim.Cause
+	all, queued = min(max(all, queued)+s.Housed, s.Limit), min(queued+s.Housed, s.Limit)
+	return Decision{queued, all - queued, cause, surplus}
+}
+
+// shared returns the shared workers for which the class queues, and those together with its spare ones.
+func (a *Account) shared(now work.Time, s Situation) (queued, all int, cause Cause) {
+	queued, cause = a.hold, a.holdCause
+	if s.Active && s.BorrowedSlots == 0 && queued == 0 { // A request never waits for the plan.
+		queued, cause = 1, NoPlace
 	}
-	all := workers
+	isClaiming := s.HasModels && now < a.claim.Until
+	if claimed := a.claim.Slots - s.BorrowedSlots - s.Housed; isClaiming && claimed > queued {
+		queued, cause = claimed, a.claim.Cause
+	}
+	all = queued
 	if a.spare > all {
 		all, cause = a.spare, a.spareCause
 	}
 	if a.LacksTaken() && s.MayPrewarm && s.Present >= all {
 		all, cause = s.Present+1, Rewarm
 	}
-	all = min(all, s.Limit)
-	workers = min(workers, s.Limit)
-	return Decision{workers, all - workers, cause}
+	return queued, all, cause
 }
