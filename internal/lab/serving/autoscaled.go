@@ -15,12 +15,12 @@ import (
 func autoscaledScenarios() []Scenario {
 	all := []Scenario{
 		{"autoscaled-even", 0.98, 40, TeamWarmUp, evenLoad(40, 3*time.Hour, ClusterConfig{HostMiB: 950 << 10}).autoscaled(0)},
-		{"autoscaled-team", 0.97, 64, TeamWarmUp, ownedLoad("team-production").autoscaled(0)},
+		{"autoscaled-team", 0.98, 64, TeamWarmUp, ownedLoad("team-production").autoscaled(0)},
 		{"autoscaled-cluster", 0.98, 208, 15 * time.Minute, ownedLoad("cluster-production").autoscaled(0)},
 		{"autoscaled-peak", 0.95, 32, 75 * time.Minute, generator(peakLoad).autoscaled(0)},
-		{"autoscaled-steady", 0, 208, time.Hour, busyCluster().steady(3 * time.Hour).autoscaled(0)},
-		{"autoscaled-trace", 0, 208, time.Hour, busyCluster().traced(workload.ServeGenLength).autoscaled(0)},
-		{"autoscaled-growth", 0, 64, TeamWarmUp, generator(growthLoad).autoscaled(0)},
+		{"autoscaled-steady", 0.99, 208, time.Hour, busyCluster().steady(3 * time.Hour).autoscaled(0)},
+		{"autoscaled-trace", 0.99, 208, time.Hour, busyCluster().traced(workload.ServeGenLength).autoscaled(0)},
+		{"autoscaled-growth", 0.99, 64, TeamWarmUp, generator(growthLoad).autoscaled(0)},
 	}
 	for _, s := range []Scenario{
 		{"daily-office-forty", 0, 16, 0, ownedLoad("office-forty")},

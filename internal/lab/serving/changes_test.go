@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/lab/workload"
 	"github.com/gpupool/gpupool/internal/models/phase"
 	"github.com/gpupool/gpupool/internal/models/revision"
 	"github.com/gpupool/gpupool/internal/models/schedule"
@@ -39,6 +40,8 @@ type operator struct {
 	rolledOutAt       work.Time // when a rollout was last pending
 	restarts          int
 	replicasFailUntil work.Time
+	batchUntil        work.Time       // until then, every fourth request of the first model is part of a batch
+	metResident       bool            // a model was resident when an event came
 	superseded        map[string]bool // revisions whose rollout has ended
 	stale             int             // requests that went to those
 	refusals          map[int]string
@@ -224,11 +227,28 @@ func (op *operator) Step(now work.Time, ev schedule.Event) []schedule.Command {
 			}
 		}
 	}
+	if x, ok := ev.(schedule.RequestArrived); ok && now < op.batchUntil && x.Model == engineName(0) && x.Request%4 == 0 {
+		x.Backlog, x.Unstreamed = true, true
+		ev = x
+	}
 	out := op.control.Step(now, op.withoutProof(ev))
 	for _, c := range out {
 		op.watch(c)
 	}
 	return slices.DeleteFunc(out, op.failsAtOnce)
+}
+
+func (op *operator) hasResident() bool {
+	return slices.ContainsFunc(op.engines, func(e *simEngine) bool { return op.control.IsResident(e.worker.ID, e.startCmd.EngineName) })
+}
+
+// drainBusyModel cordons a worker of the first model, as the drain of its node does.
+func (op *operator) drainBusyModel() {
+	if i := slices.IndexFunc(op.engines, func(e *simEngine) bool { return e.spec == &op.traffic.Models[0] }); i >= 0 {
+		w := op.engines[i].worker
+		w.Cordoned = true
+		op.post(w.WorkerUpdated)
+	}
 }
 
 // isUnprobeable reports whether an engine starts, cannot be probed, and fails every request.
@@ -346,7 +366,12 @@ func drawChanges(seed uint64, bug string) (run changeRun, overloaded int) {
 	models := int(math.Pow(31, rng.Float64()))
 	for {
 		d := drawDeployment(rng, models)
+		hasBusyModel := seed >= firstResidentSeed
+		if hasBusyModel {
+			d.Groups = append([]Group{{1, "8b", workload.Chat, 1 + 2*rng.Float64(), 4}}, d.Groups...)
+		}
 		t, c, err := d.Generate(seed, length)
+		c.Autoscaled = hasBusyModel && seed%4 < 2
 		if err != nil || len(t.Requests) == 0 {
 			continue
 		}
@@ -354,6 +379,9 @@ func drawChanges(seed uint64, bug string) (run changeRun, overloaded int) {
 		o := teamObjectives
 		o.WarmUp, c.HostGPUs = warmUp, d.GPUs
 		hosts := slices.Repeat([]int{d.GPUs}, 1+int(1-seed%2)*2)
+		if hasBusyModel {
+			hosts = slices.Repeat([]int{d.GPUs}, 3)
+		}
 		if !opponentServes(t, d.GPUs*len(hosts), c, d.untilHopeless(o)) {
 			overloaded++
 			continue
@@ -373,7 +401,7 @@ func drawChanges(seed uint64, bug string) (run changeRun, overloaded int) {
 			run.hasRoom = run.hasRoom && len(used) < len(hosts)
 		}
 		run.plain.observe = checkRoom
-		run.drawEvents(rng, leadIn+warmUp, hosts, seed >= firstRevisionSeed)
+		run.drawEvents(rng, leadIn+warmUp, hosts, seed)
 		plain := run.plain.run()
 		checkRoom(work.Command{})
 		with := run.with.run()
@@ -382,15 +410,18 @@ func drawChanges(seed uint64, bug string) (run changeRun, overloaded int) {
 	}
 }
 
-// From firstRevisionSeed on, further kinds of changes are drawn. Lower seeds keep the draws that they have always had.
-const firstRevisionSeed = 1000
+// Higher seeds draw more. Lower ones keep the draws that they have always had.
+const (
+	firstRevisionSeed = 1000 // further kinds of changes
+	firstResidentSeed = 2000 // a busy model, often under an autoscaler, and drains and batches
+)
 
 // drawEvents gives both runs the same restarts, hosts and failing replicas. Only one gets the changes.
-func (run *changeRun) drawEvents(rng *rand.Rand, at time.Duration, hosts []int, moreKinds bool) {
+func (run *changeRun) drawEvents(rng *rand.Rand, at time.Duration, hosts []int, seed uint64) {
 	for i := range 1 + rng.IntN(4) {
 		at += time.Duration(rng.Float64() * rng.Float64() * float64(10*time.Minute))
 		kind := oneOf(rng, "flag", "flag", "image", "typo", "corrupt", "badimage")
-		if moreKinds {
+		if seed >= firstRevisionSeed {
 			kind = oneOf(rng, kind, "edit", "adapter", "badadapter", "mute", "unprobeable")
 			if i > 0 {
 				kind = oneOf(rng, kind, "undo")
@@ -400,9 +431,15 @@ func (run *changeRun) drawEvents(rng *rand.Rand, at time.Duration, hosts []int, 
 			kind = oneOf(rng, kind, kind, kind, "restart", "restart", "host", "replicas")
 		}
 		model := oneOf(rng, -1, rng.IntN(len(run.with.models)))
+		if seed >= firstResidentSeed {
+			kind, model = oneOf(rng, kind, kind, "drain", "batch"), min(model, 0)
+		}
 		run.story += fmt.Sprintf("; %s %s %d", (at - leadIn).Round(time.Second), kind, model)
 		for _, op := range []*operator{run.plain, run.with} {
 			op.after(at, func() {
+				if op.hasResident() {
+					op.metResident = true
+				}
 				switch {
 				case kind == "restart":
 					if op.restartsDrawn++; !op.restarting {
@@ -410,6 +447,10 @@ func (run *changeRun) drawEvents(rng *rand.Rand, at time.Duration, hosts []int, 
 					}
 				case kind == "host":
 					op.setHosts(append(hosts, hosts[0])...)
+				case kind == "batch":
+					op.batchUntil = op.now.Add(10 * time.Minute)
+				case kind == "drain" && op == run.with:
+					op.drainBusyModel()
 				case kind == "replicas" && op == run.with:
 					op.replicasFailUntil = op.now.Add(10 * time.Minute)
 				case op == run.with:
@@ -455,11 +496,11 @@ func TestChanges(t *testing.T) {
 	if runs, err := strconv.Atoi(os.Getenv("GPUPOOL_RUNS")); err == nil {
 		n = runs
 	}
-	var redrawn, restarts, restartsDrawn, unfinished, requests, withRoom int
+	var redrawn, restarts, restartsDrawn, unfinished, requests, withRoom, withResident int
 	var seeds []uint64
 	for i := range uint64(n) {
 		if seeds = append(seeds, first+i); first == 0 && i%5 == 0 {
-			seeds = append(seeds, firstRevisionSeed+i/5)
+			seeds = append(seeds, firstRevisionSeed+i/5, firstResidentSeed+i/5)
 		}
 	}
 	excused := 0
@@ -476,11 +517,17 @@ func TestChanges(t *testing.T) {
 		if run.hasRoom {
 			withRoom++
 		}
+		if run.with.metResident {
+			withResident++
+		}
 		redrawn, requests = redrawn+overloaded, requests+len(run.with.requests)
 		restarts, restartsDrawn = restarts+run.with.restarts, restartsDrawn+run.with.restartsDrawn
 	}
-	t.Logf("%d deployments (%d with room), %d requests; %d others were too much for the baselines; %d of %d restarts took place; %d rollouts outlasted the traffic",
-		len(seeds), withRoom, requests, redrawn, restarts, restartsDrawn, unfinished)
+	if first == 0 && withResident < n/10 {
+		t.Errorf("only %d runs changed a resident model's pool", withResident)
+	}
+	t.Logf("%d deployments (%d with room, %d with a resident model), %d requests; %d others were too much for the baselines; %d of %d restarts took place; %d rollouts outlasted the traffic",
+		len(seeds), withRoom, withResident, requests, redrawn, restarts, restartsDrawn, unfinished)
 }
 
 func TestChangesCatchBugs(t *testing.T) {

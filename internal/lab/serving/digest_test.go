@@ -102,6 +102,7 @@ func (p *pool) pollAsModelsCommand(now work.Time) {
 		for _, e := range l.Engines {
 			s.StartProgress(now, l.Worker, e.Name)
 			s.HasHealthyPeer(l.Worker, e.Name)
+			s.IsResident(l.Worker, e.Name)
 		}
 	}
 	for i := range p.traffic.Models {

@@ -22,10 +22,17 @@ type invariants struct {
 	pool      *pool
 	evictions map[string][]work.Time // by model, those beside a GPU that it could have had
 	violation string
+
+	desired  map[string]int     // workers, by class
+	shedding map[int]shedPeriod // by model, while it could have grown
+}
+
+type shedPeriod struct {
+	first, last work.Time
 }
 
 func watchInvariants(p *pool) *invariants {
-	v := &invariants{scheduler: p.sched, pool: p, evictions: map[string][]work.Time{}}
+	v := &invariants{scheduler: p.sched, pool: p, evictions: map[string][]work.Time{}, desired: map[string]int{}, shedding: map[int]shedPeriod{}}
 	p.sched = v
 	return v
 }
@@ -33,6 +40,12 @@ func watchInvariants(p *pool) *invariants {
 func (v *invariants) Step(now work.Time, ev schedule.Event) []schedule.Command {
 	out := v.scheduler.Step(now, ev)
 	for _, c := range out {
+		if x, ok := c.(schedule.SetDesiredWorkers); ok {
+			v.desired[x.Class] = x.Workers
+		}
+		if x, ok := c.(schedule.RejectRequest); ok && strings.Contains(x.Reason.Msg, "is overloaded") {
+			v.violation = cmp.Or(v.violation, v.checkShed(now, v.pool.requests[x.Request].Model))
+		}
 		if x, ok := c.(schedule.Transition); ok && x.Phase == phase.Stopping && v.pool.workers[x.Worker] != nil {
 			if e := v.pool.workers[x.Worker].engines[x.EngineName]; e != nil && e.Started() {
 				v.violation = cmp.Or(v.violation, v.checkStop(now, e, x.Reason))
@@ -40,6 +53,39 @@ func (v *invariants) Step(now work.Time, ev schedule.Event) []schedule.Command {
 		}
 	}
 	return out
+}
+
+// checkShed allows a model to shed for longer than a start takes only at its limit of replicas, or while a worker of its
+// width has been asked for.
+func (v *invariants) checkShed(now work.Time, model int) string {
+	m := &v.pool.traffic.Models[model]
+	replicas, present := 0, map[string]int{}
+	for _, e := range v.pool.engines {
+		if e.spec == m {
+			replicas++
+		}
+	}
+	for _, w := range v.pool.workers {
+		present[w.Class]++
+	}
+	isExcused := replicas >= max(m.MaxReplicas, 1)
+	for class, n := range v.desired {
+		gpus, _, _ := strings.Cut(class, "-")
+		isExcused = isExcused || n > present[class] && parseNumericName(gpus) >= m.devices()
+	}
+	if isExcused {
+		delete(v.shedding, model)
+		return ""
+	}
+	start, period := v.pool.costs.times(m).Start, v.shedding[model]
+	if period.last == 0 || now.Sub(period.last) > start {
+		period.first = now
+	}
+	v.shedding[model] = shedPeriod{period.first, now}
+	if now.Sub(period.first) > start {
+		return fmt.Sprint("a model shed requests without asking for a worker: ", model, " at ", now.Sub(epoch).Round(time.Second))
+	}
+	return ""
 }
 
 func (v *invariants) checkStop(now work.Time, e *simEngine, why schedule.Reason) string {
@@ -127,4 +173,16 @@ func TestInvariantsCatchViolations(t *testing.T) {
 	unittest.Contains(t, "a third", evict(), "beside a free GPU")
 	traffic.Models[0].MinReplicas = 1
 	unittest.Contains(t, "of a minimum copy", evict(), "last minimum copy")
+
+	shed := func() (all string) {
+		for i := range 60 {
+			all += v.checkShed(p.now.Add(time.Duration(i)*10*time.Second), 0)
+		}
+		return all
+	}
+	unittest.Equal(t, "shedding at the limit of replicas", shed(), "")
+	traffic.Models[0].MaxReplicas = 4
+	unittest.Contains(t, "below it", shed(), "without asking for a worker")
+	v.desired["1"] = 3
+	unittest.Equal(t, "with a worker asked for", shed(), "")
 }

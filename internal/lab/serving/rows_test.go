@@ -96,7 +96,7 @@ func allRows() []row {
 		}}, 0, []uint64{9191}},
 	}
 	for _, s := range append(Scenarios(),
-		Scenario{"morning-production", GoodputGoal, 16, TeamWarmUp, ownedLoad("team-production").with(afterQuietHours)},
+		Scenario{"morning-production", 0.98, 16, TeamWarmUp, ownedLoad("team-production").with(afterQuietHours)},
 		Scenario{"morning-long-answers", 0, 10, TeamWarmUp, ownedLoad("team-long-answers").with(afterQuietHours)},
 	) {
 		all = append(all, row{s, 0, s.Seeds(1)})

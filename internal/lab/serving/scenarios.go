@@ -119,7 +119,7 @@ func teams() []Scenario {
 			[]Group{{1, "embed", "share", 0.1, 1}, {6, "8b", "conv", 0.01, 1}, {2, "14b", "conv", 0.01, 1}, {1, "moe", "conv", 0.01, 1}},
 		}),
 		team("team-production", 0.98, h100(16, 2000, production...)),
-		{"team-fine-tunes", 0, 16, TeamWarmUp, func(seed uint64) (*Traffic, ClusterConfig, error) {
+		{"team-fine-tunes", 0.98, 16, TeamWarmUp, func(seed uint64) (*Traffic, ClusterConfig, error) {
 			t, c, err := h100(16, 2000, production...).Generate(seed, TeamLength)
 			if err != nil {
 				return nil, c, err

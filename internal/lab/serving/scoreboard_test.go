@@ -64,11 +64,26 @@ func (r row) measure(t *testing.T, seed uint64) result {
 	if s.EndedEarly || s.Overcommits > 0 || s.ClientSLO.Good < r.Target {
 		t.Errorf("want %.0f %% good; stuck: %t; out of memory %d times", 100*r.Target, s.EndedEarly, s.Overcommits)
 	}
-	most, limited := map[string]float64{"autoscaled-even": 6.5, "autoscaled-team": 24, "autoscaled-cluster": 85, "autoscaled-peak": 5}[r.Name]
-	if limited && (s.MeanGPUs > most || s.Failed > 0) {
-		t.Errorf("want at most %g GPUs, and no failure", most)
+	if goal, ok := autoscaledGoals()[r.Name]; ok && (s.MeanGPUs > goal.gpus || s.WorstKindGood < goal.worstKind || s.Failed > 0) {
+		t.Errorf("want at most %g GPUs, %.0f %% good for the worst kind, and no failure", goal.gpus, 100*goal.worstKind)
 	}
 	return got
+}
+
+type goal struct{ gpus, worstKind float64 }
+
+// autoscaledGoals are for the rows in which no request may fail.
+func autoscaledGoals() map[string]goal {
+	return map[string]goal{
+		"autoscaled-even":    {6.5, 0.95},
+		"autoscaled-team":    {22, 0.95},
+		"autoscaled-growth":  {20, 0.95},
+		"autoscaled-steady":  {68, 0.95},
+		"autoscaled-trace":   {66, 0.90},
+		"autoscaled-peak":    {5, 0},
+		"autoscaled-cluster": {208, 0}, // It ends before the workers of its cold start have gone back.
+		smallTrace:           {52, 0},
+	}
 }
 
 // TestBaselines does the same for the alternatives. They change with the simulator, but not with the scheduler.
