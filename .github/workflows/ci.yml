@@ -17,7 +17,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        target: [test, lint]
+        target: [test, lint, release PUBLISHABLE=1 PLATFORMS=linux/amd64]
     runs-on: ubuntu-24.04
     timeout-minutes: 45
     steps:
@@ -27,9 +27,10 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-go@v6
         with:
-          go-version-file: go.mod
-      - if: matrix.target == 'test'
-        uses: mamba-org/setup-micromamba@v2 # for llama.cpp
+          go-version: '1.26' # as in release.yml
+          check-latest: true
+      - if: matrix.target != 'lint'
+        uses: mamba-org/setup-micromamba@v3 # for llama.cpp and the release's C compiler
       - if: matrix.target == 'test'
         run: sudo apt-get update && sudo apt-get install -y --no-install-recommends redis-server
       - run: make ${{ matrix.target }}

@@ -9,24 +9,19 @@ permissions:
 
 jobs:
   release:
-    runs-on: ubuntu-22.04 # The binaries need this system's glibc, or a newer one.
+    runs-on: ubuntu-24.04
     timeout-minutes: 60
     steps:
       - uses: actions/checkout@v5
         with:
-          fetch-depth: 0 # The tag gives the version.
           persist-credentials: false
       - uses: actions/setup-go@v6
         with:
-          go-version-file: go.mod
+          go-version: '1.26' # The newest patch: go.mod's lacks security fixes, and is too old for tools/release.mod.
+          check-latest: true
           cache: false
-      - run: sudo apt-get update && sudo apt-get install -y --no-install-recommends gcc-aarch64-linux-gnu libc6-dev-arm64-cross
-      - run: make release
-      - name: Check that no platform was left out
-        working-directory: bin/release
-        run: |
-          ls "gpupool-${GITHUB_REF_NAME#v}"-{linux,image}-{amd64,arm64}.tar.gz
-          sha256sum --check SHA256SUMS
+      - uses: mamba-org/setup-micromamba@v3 # for the C compilers
+      - run: make release PUBLISHABLE=1 VERSION="$GITHUB_REF_NAME"
       - name: Publish
         env:
           GH_TOKEN: ${{ github.token }}
