@@ -42,6 +42,23 @@ func TestDocsAgreeWithScoreboard(t *testing.T) {
 	}
 }
 
+// TestReadmeSavingAgreesWithScoreboard checks the saving and its cost under the README's picture.
+func TestReadmeSavingAgreesWithScoreboard(t *testing.T) {
+	t.Parallel()
+	all := readRecording(t, scoreboardFile)
+	all.results = append(all.results, readRecording(t, baselinesFile).results...)
+	text, err := os.ReadFile("../../../README.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	figures := all.figures("one-server-stock-even")
+	want := fmt.Sprintf("**%s H100s instead of the %s** that keep them all loaded, but the median answer takes %s.",
+		figures["GPUs"][0], figures["static packing"][0], figures["median answer"][0])
+	if !strings.Contains(strings.ReplaceAll(string(text), "\n", " "), want) {
+		t.Errorf("README.md does not say: %s", want)
+	}
+}
+
 func tableCells(line string) (cells []string) {
 	if strings.HasPrefix(line, "|") {
 		for cell := range strings.SplitSeq(strings.Trim(line, "|"), "|") {
@@ -77,6 +94,7 @@ func (all recording) figures(name string) map[string][]string {
 		"good": {percent(r.good)}, "from minute 0": {percent(r.fromStart)}, "worst kind": {percent(r.worstKind)},
 		"failed": {fmt.Sprint(r.failed)}, "starts an hour": {fmt.Sprint(r.starts)},
 		"gpupool":           {fmt.Sprintf("%.1f (%s)", r.held, percent(r.good))},
+		"GPUs with gpupool": {fmt.Sprint(r.held)}, "on time": {percent(r.fromStart)},
 		"median answer":     {fmt.Sprintf("%.1f s instead of %.1f", r.answer, static.answer)},
 		"LRU on these GPUs": {percent(lru.good)},
 	}
