@@ -116,7 +116,11 @@ func Plan(in Input, present, kept Workers) Target {
 			Suffice: len(engines) == p.replicas[i] && p.alone[i].aloneMisses < clearGain,
 		})
 	}
-	hold := p.grow(p.predict(p.complete(kept)), safeMisses+p.tolerance(), anyClass)
+	hold := t.Present
+	if from := p.complete(kept); !slices.Equal(from, present) { // Mostly they are the same, and a prediction is slow.
+		hold = p.predict(from)
+	}
+	hold = p.grow(hold, safeMisses+p.tolerance(), anyClass)
 	if slices.Equal(hold.Workers, kept) {
 		hold = p.shrink(hold)
 	}

@@ -129,6 +129,9 @@ func (p *planner) pack(workers Workers) (lacking int) {
 func (e *replica) bestSlot(slots [][]gpu) (best []gpu) {
 	least := math.Inf(1)
 	for _, gpus := range slots {
+		if gpus[0].weight >= least { // Most slots are, and this loop is most of a large plan's time.
+			continue
+		}
 		weight := 0.0
 		for i := 0; i < len(gpus) && weight < least; i++ {
 			g := &gpus[i]

@@ -93,17 +93,20 @@ func (s *planner) lacksSlotForRequests(c *class) bool {
 // warm models come by chance, and are left to the plan.
 func (s *planner) isSwamped(c *class) bool {
 	return (!s.cfg.Autoscaled || c.slots == 1) && c.slotShortfall >= swampedShare*float64(c.slots) ||
-		s.startBacklog(c) > maxStartBacklog*time.Duration(c.slots)
+		s.startBacklogExceeds(c, maxStartBacklog*time.Duration(c.slots))
 }
 
-// startBacklog is the time of one slot that the starts would take for which requests wait, and which have not begun.
-func (s *planner) startBacklog(c *class) (sum time.Duration) {
+// startBacklogExceeds reports whether the starts that requests wait for, and that have not begun, would take one slot for
+// longer than a limit.
+func (s *planner) startBacklogExceeds(c *class, limit time.Duration) bool {
 	for _, m := range s.active {
 		if m.class == c && len(m.engines) == 0 && m.failures == 0 && c.sample != nil {
-			sum += time.Duration(s.gpuShare(m) * float64(m.timesOn(c.sample).Start))
+			if limit -= time.Duration(s.gpuShare(m) * float64(m.timesOn(c.sample).Start)); limit < 0 {
+				return true
+			}
 		}
 	}
-	return sum
+	return false
 }
 
 // markSurplus chooses the workers that a class has too many. Their engines then move to the others in the background.
@@ -124,7 +127,7 @@ func (s *planner) markSurplus(c *class, excess int) {
 		w.stay(surplus)
 		marked = without(marked, w)
 	}
-	for len(marked) < excess && len(others) > 0 && s.startBacklog(c) == 0 {
+	for len(marked) < excess && len(others) > 0 && !s.startBacklogExceeds(c, 0) {
 		w := slices.MinFunc(others, leavesFirst)
 		if !s.dueOrSetTimer(w.joinedAt.Add(s.cfg.WorkerIdleTimeout)) { // A new worker may be there to prewarm models.
 			return

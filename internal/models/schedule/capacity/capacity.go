@@ -1,8 +1,8 @@
 // Package capacity decides how many workers a class asks the pool for. The plan (package layout) gives the workers that
 // the measured load needs. A claim asks for one more, for a cause that the plan cannot see, and only for a while.
 //
-// Nothing else in the scheduler sets that number. To add a reason to rent a GPU, add a Cause, and call Account.Claim
-// where the scheduler notices it. All functions are pure, and take constant time.
+// Nothing else in the scheduler sets that number. To add a reason to rent a GPU, add a Cause, and call the class's
+// claimSlot where the scheduler notices it. All functions are pure, and take constant time.
 package capacity
 
 import (
