@@ -62,7 +62,10 @@ func (m *model) fallsBehind(now work.Time) bool {
 // ownsWorker reports whether the engine is a resident replica in service.
 func (e *engine) ownsWorker() bool { return e.resident && e.usable() }
 
-func (w *worker) isResident() bool { return w.hasEngine((*engine).ownsWorker) }
+// isResident reports whether the worker was rented for a resident replica. On owned GPUs, the plan counts all workers.
+func (w *worker) isResident() bool {
+	return w.class.pool.rentsGPUs && w.hasEngine((*engine).ownsWorker)
+}
 
 // hasOnly reports whether no other model has an engine in service on the worker.
 func (w *worker) hasOnly(m *model) bool {

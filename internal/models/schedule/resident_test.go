@@ -68,3 +68,11 @@ func TestRequestGoesBeforeAResidentReplicaInAFullPool(t *testing.T) {
 	unittest.Contains(t, "log", log, "send 3")
 	unittest.Equal(t, log, strings.Count(log, "stop a") <= 1, true)
 }
+
+func TestBecomingResidentAsksForNoFurtherWorker(t *testing.T) {
+	for _, mode := range []string{"wait", "keep-warm"} {
+		w := playing(t, "a gpu=20 pauses", mode+"; worker 1 awake=a")
+		log := w.keepBusy(t, "a", 100, 90)
+		unittest.Equal(t, mode+": "+log, w.s.IsResident(1, "a") && !strings.Contains(log, "need 2"), true)
+	}
+}

@@ -46,7 +46,10 @@ func (s *Scheduler) scale(c *class) {
 
 // hasSharingActive reports whether a model of the class needs a shared worker now.
 func (s *planner) hasSharingActive(c *class) bool {
-	return slices.ContainsFunc(s.active, func(m *model) bool { return m.class == c && !m.staysApart() && !m.hasEngine((*engine).ownsWorker) })
+	return slices.ContainsFunc(s.active, func(m *model) bool {
+		isHoused := s.cfg.Autoscaled && m.hasEngine((*engine).ownsWorker)
+		return m.class == c && !m.staysApart() && !isHoused
+	})
 }
 
 // couldPrewarm reports whether one more of the class's workers, on owned GPUs, could start a model that is cold.
