@@ -98,6 +98,7 @@ type Options struct {
 type Endpoint struct {
 	Options
 	inbox       chan func()
+	progress    progressQueue
 	running     atomic.Bool
 	ended       chan struct{}
 	lastRequest atomic.Uint64
@@ -118,6 +119,7 @@ type Endpoint struct {
 	switches         uint64           // number of engine starts and wakes
 	control          *control.Controller
 	began            time.Time // see now
+	steppedAt        work.Time // of the last step
 
 	// By the name of a class.
 	classes         map[string]*Model   // one representative model
@@ -167,18 +169,23 @@ func (e *Endpoint) Run(ctx context.Context) {
 			e.endReports()
 			return
 		case <-changed:
+			e.applyProgress()
 			changed = e.syncWorkers()
 		case f := <-e.inbox:
+			e.applyProgress()
 			f()
 			if changed == nil && e.models != nil {
 				changed = e.syncWorkers()
 			}
 		case <-timer.C:
+			e.applyProgress()
 			e.step(schedule.Tick{})
 		case <-sweep:
+			e.applyProgress()
 			e.sweep()
 			e.replaceOldWorker()
 		case <-watch:
+			e.applyProgress()
 			e.reportStallTimes()
 			e.advanceDrains()
 			e.refuseWithoutGPUs()
@@ -302,8 +309,12 @@ func (e *Endpoint) setModels(all []*Model) {
 func (e *Endpoint) Catalogue() *Catalogue { return e.catalogue.Load() }
 
 // step gives the scheduler an event and carries out its commands.
-func (e *Endpoint) step(ev schedule.Event) {
-	for _, c := range e.control.Step(e.now(), ev) {
+func (e *Endpoint) step(ev schedule.Event) { e.stepAt(e.now(), ev) }
+
+// stepAt is step for an event that may have waited. The scheduler's clock never goes back.
+func (e *Endpoint) stepAt(at work.Time, ev schedule.Event) {
+	e.steppedAt = max(e.steppedAt, at)
+	for _, c := range e.control.Step(e.steppedAt, ev) {
 		switch c := c.(type) {
 		case schedule.SetEngineState:
 			if l := e.workers[c.Worker]; l != nil {

@@ -24,6 +24,8 @@ type Ticket struct {
 	reply     chan reply
 	buffering atomic.Bool
 
+	progressed bool // the owner has called Progress since WaitForEngine
+
 	// Only the endpoint's loop goroutine accesses these fields.
 	worker          *workerLink // where it was dispatched; nil while it is queued
 	engine          string      // the engine's name on that worker
@@ -66,6 +68,7 @@ func (e *Endpoint) NewTicket(m *Model, arrival schedule.RequestArrived) *Ticket 
 // WaitForEngine queues the request and waits until it is assigned an engine. If the engine fails before the first
 // token, call it again to get another.
 func (t *Ticket) WaitForEngine(ctx context.Context) (Engine, error) {
+	t.progressed = false
 	if !t.e.runInLoop(t.queue) {
 		return Engine{}, ErrStopped
 	}
@@ -167,14 +170,6 @@ func (e *Endpoint) hasEngine(model string) bool {
 		}
 	}
 	return false
-}
-
-// Progress reports newly generated tokens. buffered is how long the tokens that the gateway has buffered can keep the
-// client's stream going.
-func (t *Ticket) Progress(tokens int, buffered time.Duration) {
-	t.e.runInLoop(func() {
-		t.e.step(schedule.TokensGenerated{Request: t.arrival.Request, Tokens: tokens, Buffered: buffered})
-	})
 }
 
 // ShouldBuffer reports whether the gateway should buffer tokens of the response, so that the stream can continue if its
