@@ -3,7 +3,6 @@ package openai
 import (
 	"bytes"
 	"encoding/json"
-	"errors"
 	"strings"
 )
 
@@ -20,6 +19,7 @@ type eventFilter struct {
 	partial        []byte   // the incomplete line that is held back
 	pos            position // where the output stands within an event
 	dropBlank      bool     // the blank line that follows belongs to a dropped event
+	decoder        eventDecoder
 	numbering      numbering
 	tokens         int // passed on since the last takeTokens
 	finishedTokens int // tokens of the choices that have ended, which llama.cpp reports one by one
@@ -97,7 +97,7 @@ func (f *eventFilter) filterLine(out, line []byte) []byte {
 			line = f.numbering.add(line)
 		}
 		f.pos = afterData
-		line = f.exchange.rename.apply(line, 1) // Only the first occurrence is renamed.
+		return f.exchange.rename.appendRenamed(out, line)
 	case bytes.HasPrefix(line, []byte("event:")):
 		f.ended = f.ended || string(bytes.TrimSpace(text[len("event:"):])) == "error"
 		// An event's name may come before or after its data. The positions are ordered, so this advances betweenEvents
@@ -123,7 +123,8 @@ func (f *eventFilter) takeTokens() (n int) {
 	return n
 }
 
-// event is what accounting needs of an event, in any of the APIs.
+// event is what accounting needs of an event, in any of the APIs. Of its texts, use only whether they are empty: see
+// eventDecoder.
 type event struct {
 	Type    string `json:"type"` // Anthropic's API and /v1/responses
 	Choices []struct {
@@ -162,16 +163,12 @@ func (e *event) hasToken() bool {
 // x.unreportedTokens is the progress that the scheduler has not been told about yet.
 func (f *eventFilter) observe(data []byte) bool {
 	x := f.exchange
-	var e event
-	if err := json.Unmarshal(data, &e); err != nil {
-		// After a type mismatch, Unmarshal has still decoded the other fields, so the event is usable. Any other error
-		// means that the data is not JSON, like OpenAI's final [DONE].
-		if _, wrongType := errors.AsType[*json.UnmarshalTypeError](err); !wrongType {
-			x.sawDone = string(data) == "[DONE]"
-			f.ended = f.ended || x.sawDone
-			x.unreportedTokens++
-			return true
-		}
+	e := f.decoder.decode(data)
+	if e == nil { // The data is not JSON, like OpenAI's final [DONE].
+		x.sawDone = string(data) == "[DONE]"
+		f.ended = f.ended || x.sawDone
+		x.unreportedTokens++
+		return true
 	}
 
 	switch {
@@ -187,7 +184,7 @@ func (f *eventFilter) observe(data []byte) bool {
 	x.usage.count(e.Message)
 	x.usage.count(e.Response.tokenCounts)
 	x.indexResponseID(e.Response.ID)
-	f.trackEnd(&e)
+	f.trackEnd(e)
 	// llama.cpp reports each choice's token count when that choice ends. Add them up.
 	if f.ended && e.Choices != nil {
 		f.finishedTokens += e.Timings.Predicted

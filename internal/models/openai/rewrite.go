@@ -183,6 +183,16 @@ func (r renamer) apply(b []byte, n int) []byte {
 	return b
 }
 
+// appendRenamed appends b to out, with its first occurrence renamed. Unlike apply, it needs no copy of b.
+func (r renamer) appendRenamed(out, b []byte) []byte {
+	for i, from := range r.from {
+		if before, after, found := bytes.Cut(b, from); found {
+			return append(append(append(out, before...), r.to[i]...), after...)
+		}
+	}
+	return append(out, b...)
+}
+
 // partialMatch is the length of the longest suffix of b that more bytes could complete to a model field.
 func (r renamer) partialMatch(b []byte) (longest int) {
 	for _, from := range r.from {
