@@ -1,6 +1,7 @@
 package openai
 
 import (
+	"net"
 	"net/http"
 	"slices"
 	"strconv"
@@ -16,10 +17,10 @@ const (
 	firstKeepAliveDelay = 25 * time.Second
 	keepAliveInterval   = 15 * time.Second
 
-	writeTimeout = time.Minute // for one write of at most maxWrite bytes
-	maxWrite     = 256 << 10
+	maxWrite = 256 << 10
 
 	// The first directBytes of a response fit into any socket buffer, so they are written without a separate goroutine.
+	// So are later ones, while the socket says that it has room.
 	directBytes = 16 << 10
 
 	// A client may fall this many bytes behind before its engine has to wait for it.
@@ -44,6 +45,8 @@ type client struct {
 	w         http.ResponseWriter
 	r         *http.Request
 	conn      *http.ResponseController
+	socket    net.Conn // nil if it is unknown, or shared with other responses
+	deadline  writeDeadline
 	dialect   dialect       // the API that the client called, which decides the form of errors
 	allUnread *atomic.Int64 // the unread bytes of all clients
 
@@ -52,7 +55,7 @@ type client struct {
 	headerSent bool
 	pos        position
 	unread     []byte
-	total      int  // bytes ever queued
+	room       int  // bytes that can be written without blocking
 	writing    bool // a goroutine is in drain
 	err        error
 	lastSend   time.Time
@@ -60,7 +63,11 @@ type client struct {
 }
 
 func newClient(w http.ResponseWriter, r *http.Request, allUnread *atomic.Int64) *client {
-	c := &client{w: w, r: r, conn: http.NewResponseController(w), dialect: dialectOf(r), allUnread: allUnread}
+	c := &client{w: w, r: r, conn: http.NewResponseController(w), dialect: dialectOf(r), allUnread: allUnread, room: directBytes}
+	if r.ProtoMajor == 1 { // HTTP/2 has its own flow control, which can block a write to an empty socket.
+		c.socket, _ = r.Context().Value(connKey{}).(net.Conn)
+	}
+	c.deadline.conn = c.conn
 	c.progress.L = &c.mu
 	_ = c.conn.SetWriteDeadline(time.Time{}) // Waiting for an engine may take any time.
 	return c
@@ -151,14 +158,17 @@ func (c *client) enqueue(b []byte) {
 		return
 	}
 	c.unread = append(c.unread, b...)
-	c.total += len(b)
 	c.lastSend = time.Now()
 	c.allUnread.Add(int64(len(b)))
+	c.room -= len(b)
 	if c.writing {
 		return
 	}
 	c.writing = true
-	if c.total <= directBytes {
+	if c.room < 0 {
+		c.room = writableBytes(c.socket) - len(b)
+	}
+	if c.room >= 0 {
 		c.drain()
 		return
 	}
@@ -179,7 +189,7 @@ func (c *client) drain() {
 		if err == nil {
 			err = c.conn.Flush()
 		}
-		_ = c.conn.SetWriteDeadline(time.Time{})
+		c.deadline.endWrites()
 		c.allUnread.Add(-int64(len(batch)))
 		c.mu.Lock()
 		if c.unread == nil && cap(batch) <= maxRead {
@@ -194,7 +204,7 @@ func (c *client) drain() {
 
 func (c *client) write(b []byte) error {
 	for piece := range slices.Chunk(b, maxWrite) {
-		c.renewDeadline()
+		c.deadline.beginWrite()
 		if _, err := c.w.Write(piece); err != nil {
 			return err
 		}
@@ -215,7 +225,7 @@ func (c *client) sendDocument(resp *http.Response, body []byte) {
 // fail sends an error as a status or as an event. It returns http.ErrAbortHandler if neither is possible.
 func (c *client) fail(e *Error) error {
 	if statusSent := c.stopKeepAlive(); !statusSent {
-		c.renewDeadline()
+		c.deadline.setFinal()
 		writeError(c.w, c.r, e)
 		return nil
 	}
@@ -242,10 +252,5 @@ func (c *client) close() {
 	}
 	c.allUnread.Add(-int64(len(c.unread))) // Bytes remain only after a failed write.
 	c.unread = nil
-	c.renewDeadline() // for what net/http writes after the handler
-}
-
-// renewDeadline gives the next write its full timeout.
-func (c *client) renewDeadline() {
-	_ = c.conn.SetWriteDeadline(time.Now().Add(writeTimeout)) // Not every ResponseWriter has deadlines.
+	c.deadline.setFinal() // for what net/http writes after the handler
 }

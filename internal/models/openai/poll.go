@@ -55,7 +55,7 @@ func (x *exchange) poll(w http.ResponseWriter) {
 		defer c.close()
 		c.pos = notSSE // The response is not a stream of server-sent events.
 		c.begin(resp.StatusCode, resp.Header)
-		c.renewDeadline()
+		c.deadline.setFinal()
 		_, _ = io.Copy(w, resp.Body) // After an error, the poller asks again.
 		return
 	}
