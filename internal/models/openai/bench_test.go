@@ -2,6 +2,7 @@ package openai_test
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -32,16 +33,24 @@ const tokenInterval = 200 * time.Millisecond
 type route struct {
 	name, url, token, model string
 	pid                     int
+	client                  *http.Client // nil for the default
 }
 
 // BenchmarkProxy measures what the real gpupool serve adds to direct calls of a mock engine. If LLAMA_SWAP
 // is the path of llama-swap, it is measured in the same run and in front of the same engine, without API
 // keys or filters. So is nginx. The host has 2,000 more processes, and the engine closes each connection after one
 // response, as vLLM does with those that are idle for 5 s. Memory is read from Linux's /proc.
+// If GPUPOOL_BASELINE is the path of another gpupool, that is measured too.
 //
 //	LLAMA_SWAP=… go test ./internal/models/openai -run '^$' -bench Proxy -benchtime 1x
 func BenchmarkProxy(b *testing.B) {
-	routes := startGpupool(b)
+	program := buildGpupool(b)
+	direct, proxy := startGpupool(b, "gpupool", program, nil)
+	routes := []route{direct, proxy}
+	if path := os.Getenv("GPUPOOL_BASELINE"); path != "" {
+		_, baseline := startGpupool(b, "baseline", path, nil)
+		routes = append(routes, baseline)
+	}
 	if path := os.Getenv("LLAMA_SWAP"); path != "" {
 		routes = append(routes, startLlamaSwap(b, path, routes[0]))
 	}
@@ -52,6 +61,9 @@ func BenchmarkProxy(b *testing.B) {
 	for _, size := range []int{100, 100_000} {
 		b.Run(fmt.Sprintf("ttft/prompt=%dB", size), func(b *testing.B) { benchmarkTTFT(b, routes, size) })
 	}
+	b.Run("answers/http", func(b *testing.B) { benchmarkAnswers(b, routes[1:]) })
+	b.Run("answers/https", func(b *testing.B) { benchmarkAnswers(b, startWithTLS(b, program, false /* http2 */)) })
+	b.Run("answers/h2", func(b *testing.B) { benchmarkAnswers(b, startWithTLS(b, program, true /* http2 */)) })
 	for _, r := range routes[1:] {
 		b.Run("tokens/"+r.name, func(b *testing.B) { benchmarkTokens(b, r) })
 		b.Run("upload/"+r.name, func(b *testing.B) { benchmarkUpload(b, r) })
@@ -165,7 +177,7 @@ func (r route) post(ctx context.Context, path, contentType string, body io.Reade
 		return nil, err
 	}
 	req.Header = http.Header{"Content-Type": {contentType}, "Authorization": {"Bearer " + r.token}}
-	resp, err := http.DefaultClient.Do(req)
+	resp, err := cmp.Or(r.client, http.DefaultClient).Do(req)
 	if err == nil && resp.StatusCode != http.StatusOK {
 		defer resp.Body.Close()
 		text, _ := io.ReadAll(resp.Body)
@@ -205,17 +217,26 @@ func retry(b *testing.B, try func() error) {
 	}
 }
 
-// startGpupool returns the direct route and gpupool's. It builds gpupool, unless GPUPOOL is its path.
-func startGpupool(b *testing.B) []route {
-	dir, program := b.TempDir(), os.Getenv("GPUPOOL")
-	if program == "" {
-		program = filepath.Join(dir, "gpupool")
+// buildGpupool builds gpupool, unless GPUPOOL is its path.
+func buildGpupool(b *testing.B) (program string) {
+	if program = os.Getenv("GPUPOOL"); program == "" {
+		program = filepath.Join(b.TempDir(), "gpupool")
 		if out, err := exec.Command("go", "build", "-o", program, "../../../cmd/gpupool").CombinedOutput(); err != nil {
 			b.Fatalf("%v\n%s", err, out)
 		}
 	}
-	data := filepath.Join(dir, "data")
-	proxy := route{name: "gpupool", model: "m", pid: startProcess(b, program, "serve", "--fake", "1xH100-80GB", "--data", data, "--listen", "127.0.0.1:0")}
+	return program
+}
+
+// startGpupool starts a server and its mock engine. With a nil secure, it serves plain HTTP.
+func startGpupool(b *testing.B, name, program string, secure *tlsSetup) (direct, proxy route) {
+	data := filepath.Join(b.TempDir(), "data")
+	args, env := []string{program, "serve", "--fake", "1xH100-80GB", "--data", data, "--listen", "127.0.0.1:0"}, os.Environ()
+	proxy = route{name: name, model: "m", client: http.DefaultClient}
+	if secure != nil {
+		args, env, proxy.client = append(args, "--config", secure.config), append(env, "SSL_CERT_FILE="+secure.cert), secure.client
+	}
+	proxy.pid = startProcess(b, args...)
 	retry(b, func() error {
 		server, err := datadir.Find(data)
 		proxy.url = server.URL
@@ -224,7 +245,7 @@ func startGpupool(b *testing.B) []route {
 	token, err := os.ReadFile(filepath.Join(data, datadir.AdminToken))
 	check(b, err)
 	proxy.token = strings.TrimSpace(string(token))
-	api, err := client.New(proxy.url, proxy.token, client.WithRetry(time.Minute))
+	api, err := client.New(proxy.url, proxy.token, client.WithRetry(time.Minute), client.WithHTTPClient(proxy.client))
 	check(b, err)
 	self, err := os.Executable()
 	check(b, err)
@@ -238,7 +259,7 @@ func startGpupool(b *testing.B) []route {
 	b.Cleanup(func() { // Workers outlive their server.
 		for _, args := range [][]string{{"models", "remove", proxy.model}, {"cancel", "--wait", "1"}} {
 			cmd := exec.Command(program, args...)
-			cmd.Env = append(os.Environ(), "GPUPOOL_SERVER="+proxy.url, "GPUPOOL_TOKEN="+admin)
+			cmd.Env = slices.Concat(env, []string{"GPUPOOL_SERVER=" + proxy.url, "GPUPOOL_TOKEN=" + admin})
 			_ = cmd.Run() // The removal may have ended the worker already.
 		}
 	})
@@ -247,7 +268,7 @@ func startGpupool(b *testing.B) []route {
 	defer resp.Body.Close()
 	var engine struct{ Port int }
 	check(b, json.NewDecoder(resp.Body).Decode(&engine))
-	return []route{{name: "direct", url: fmt.Sprintf("http://127.0.0.1:%d", engine.Port), model: "/its/own.name"}, proxy}
+	return route{name: "direct", url: fmt.Sprintf("http://127.0.0.1:%d", engine.Port), model: "/its/own.name"}, proxy
 }
 
 func startLlamaSwap(b *testing.B, program string, direct route) route {

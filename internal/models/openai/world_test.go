@@ -76,6 +76,7 @@ func (w *world) serve(models ...endpoint.Model) {
 	mux.HandleFunc("/models/", func(rw http.ResponseWriter, r *http.Request) { g.ServeUpstream(rw, r, callerOf(r)) })
 	srv := httptest.NewUnstartedServer(mux)
 	srv.Config.BaseContext = func(net.Listener) context.Context { return ctx }
+	srv.Config.ConnContext = openai.ConnContext
 	srv.Start()
 	w.url = srv.URL
 	w.stop = sync.OnceFunc(func() { cancel(); <-ended; srv.Close() })
@@ -344,6 +345,9 @@ func answer(w http.ResponseWriter, r *http.Request, do string, stream bool, toke
 		return
 	case "close":
 		w.Header().Set("Connection", "close")
+	case "like vLLM":
+		answerLikeVLLM(w, r, tokens)
+		return
 	case "never":
 		<-r.Context().Done()
 		return
