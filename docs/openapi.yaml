@@ -1340,6 +1340,9 @@ components:
           type: string
         host:
           type: string
+        resident:
+          description: Whether it has its GPUs to itself, because its model's load keeps a replica busy
+          type: boolean
         start_s:
           description: "While it starts: seconds that a start is expected to take"
           format: double
