@@ -87,7 +87,7 @@ test-operators: setup-kubernetes ## test with real job operators, Karpenter and 
 	@GPUPOOL_TARGET=test-operators go test -count 1 -timeout 60m -parallel 4 -v -run '^TestUpstream' ./test/e2e/kubernetes
 
 .PHONY: check-headline
-check-headline: setup ## compare model serving with its simulation (50 min on an idle machine)
+check-headline: setup ## compare model serving with its simulation (80 min on an idle machine)
 	@GPUPOOL_TARGET=check-headline go test -count 1 -timeout 2h -v -run '^TestHeadline' ./test/e2e/models
 
 .PHONY: check-scoreboard
