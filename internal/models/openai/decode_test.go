@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"reflect"
+	"slices"
 	"strings"
 	"testing"
 )
@@ -29,7 +30,7 @@ func accounted(e *event) *event {
 		return nil
 	}
 	reduced := *e
-	reduced.Choices = append(e.Choices[:0:0], e.Choices...)
+	reduced.Choices = slices.Clone(e.Choices)
 	for i := range reduced.Choices {
 		c := &reduced.Choices[i]
 		for _, text := range []*string{&c.Text, &c.Delta.Content, &c.Delta.Reasoning, &c.Delta.ReasoningContent} {
