@@ -50,7 +50,7 @@ func (s *Server) apply(ctx context.Context, c config.Config) error {
 		return errors.Join(err, rollbackErr)
 	}
 	s.opts.Log.Info("reloaded the tenants and models of the configuration file",
-		"tenants", len(c.Tenants), "changed_models", changed, "removed_models", removed)
+		"tenants", len(c.Tenants), "changed", changed, "removed", removed)
 	return nil
 }
 
