@@ -76,6 +76,30 @@ class Engine:
             yield self.state()
 
 
+def spoil_host_buffer(engine: Engine) -> None:
+    """Flips a bit of the weights' copy while a request is paused. The wake must fail, and leave it paused."""
+    llm = engine.llm.llm_engine
+    llm.add_request("waiting", "Hello.", importlib.import_module("vllm").SamplingParams(max_tokens=4))
+    llm.engine_core.engine_core.sleep(1, "keep")
+    at, (buffer, held) = next(iter(engine.worker.gpupool_sleep.saved.items()))
+    byte = ctypes.c_uint8.from_address(buffer.data_ptr() + held[0][0] - at)
+    byte.value ^= 1
+    for attempt in "first", "second":
+        try:
+            engine.llm.wake_up()
+        except RuntimeError as error:
+            outputs = [output for _ in range(8) for output in llm.step()]
+            print(f"RESULT a spoilt host buffer, {attempt} wake: {error}; {len(outputs)} outputs")
+            assert "the weights differ" in str(error) and not outputs
+        else:
+            raise AssertionError("it woke with spoilt weights")
+
+    byte.value ^= 1
+    ctypes.c_uint8.from_address(held[0][0]).value ^= 1
+    engine.llm.wake_up()
+    assert [output for _ in range(8) for output in llm.step()], "the same steps must give tokens after a good wake"
+
+
 def main() -> None:
     engine, copyonce = Engine(Path(sys.argv[1]), Path(sys.argv[2])), importlib.import_module("copyonce")
     steps = random.Random(1).choices(STEPS, k=50)
@@ -105,6 +129,7 @@ def main() -> None:
     assert verdict == "on", verdict
     compare("copy once", True)
     assert sum(copied) < stock_bytes
+    spoil_host_buffer(engine)
 
     with mock.patch.object(copyonce, "checksums", lambda storages: [0] * len(storages)):
         compare("mutation, no checksums", False)

@@ -65,7 +65,7 @@ func TestVLLMAbilities(t *testing.T) {
 		c, _ := stubEngine(t, map[string]string{"/version": `{"version": "0.16.0"}`, "/is_sleeping": body})
 		want := Abilities{Version: "0.16.0", CanSleep: sleeps}
 		if sleeps {
-			want.StockSleep = "the faster one is tested only with vLLM 0.36.0"
+			want.StockSleep = "the faster one needs vLLM 0.36 or later"
 		}
 		unittest.Equal(t, body, vLLM().Inspect(t.Context(), c, Command{}), want)
 	}

@@ -9,15 +9,15 @@ import (
 )
 
 // vLLM copies all its weights to the host at every sleep. The extension in copyonce.py skips those that are there
-// already. Wrong weights would be far worse than a slow sleep, so this file confines it to what has been tested.
+// already. Wrong weights would be far worse than a slow sleep, so this file confines it to options that have been
+// tested, and the extension checks every wake.
 
 //go:embed copyonce.py
 var copyOnceSource string
 
 const (
-	copyOnceVersion = "0.36.0" // the release in scripts/cuda.sh
-	copyOnceModule  = "gpupool_copyonce"
-	vllmExtension   = "--worker-extension-cls"
+	copyOnceModule = "gpupool_copyonce"
+	vllmExtension  = "--worker-extension-cls"
 )
 
 // allowsCopyOnce reports whether an option has run in make test-cuda, or has no bearing on what is done to the weights.
@@ -38,8 +38,8 @@ func (f flag) allowsCopyOnce() bool {
 
 // copyOnceObstacle says why a vLLM must keep its stock sleep, or returns "". An unknown version is no obstacle yet.
 func copyOnceObstacle(f flags, version string) string {
-	if release, _, _ := strings.Cut(version, "+"); version != "" && release != copyOnceVersion {
-		return "the faster one is tested only with vLLM " + copyOnceVersion
+	if version != "" && !versionAtLeast(version, 0, 36) {
+		return "the faster one needs vLLM 0.36 or later"
 	}
 	if i := slices.IndexFunc(f.options, func(o flag) bool { return !o.allowsCopyOnce() }); i >= 0 {
 		return "its command has " + f.options[i].name

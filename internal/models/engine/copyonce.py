@@ -4,6 +4,8 @@ vLLM keeps its host buffers after a wake, but fills them again at each sleep (de
 copy for an allocation that holds only large parameters, if nothing has reloaded them and their checksums are unchanged.
 Buffers, adapters and small scales are always copied. All the rest of a sleep and a wake is vLLM's own code.
 
+A later vLLM may treat its host buffers differently, so every wake compares the checksums again, and fails if they differ.
+
 It is not a --sleep-mode-backend, because vLLM offloads CUDA graphs only under its default one (config/vllm.py).
 Nothing is imported or changed before gpupool calls the extension, so it cannot fail a start.
 """
@@ -29,6 +31,7 @@ def checksums(storages: list[Any]) -> list[int]:
     if not storages:
         return []
     torch = importlib.import_module("torch")
+    torch.cuda.synchronize()  # A copy may be under way on another stream.
     sums = torch.zeros(len(storages), dtype=torch.int64, device="cpu").to(storages[0].device)
     for i, storage in enumerate(storages):
         torch.sum(sums.new_empty(0).set_(storage), 0, out=sums[i])
@@ -40,20 +43,22 @@ class CopyOnce:
         """Raises an error unless vLLM is as expected. It changes nothing."""
         self.worker, self.backend = worker, worker.sleep_mode_backend
         self.allocator = self.backend._get_allocator()
-        self.stock_suspend, self.stock_copy = self.backend.suspend, self.allocator._copy
+        self.stock_suspend, self.stock_resume, self.stock_copy = self.backend.suspend, self.backend.resume, self.allocator._copy
         self.writers = {name: getattr(worker, name) for name in ("reload_weights", "reset_weights")}
         self.saved: dict[int, tuple[Any, Contents]] = {}  # by allocation: its host buffer, and what that holds
         self.skipped: set[int] = set()  # It is empty except during a sleep.
+        self.unchecked: dict[int, Contents] = {}  # what the last sleep took away, and no wake has been seen to restore
         self.failed = False
 
         found = [type(self.backend).__name__, type(self.allocator).__name__]
-        found += [*inspect.signature(self.stock_suspend).parameters, *inspect.signature(self.stock_copy).parameters]
-        if found != ["CuMemBackend", "CuMemAllocator", "discardable", "src_ptr", "dst_ptr", "nbytes"]:
+        for method in self.stock_suspend, self.stock_resume, self.stock_copy:
+            found += inspect.signature(method).parameters
+        if found != ["CuMemBackend", "CuMemAllocator", "discardable", "tags", "src_ptr", "dst_ptr", "nbytes"]:
             raise TypeError(f"unexpected interface {found}")
         self.contents()
 
     def install(self) -> None:
-        self.backend.suspend, self.allocator._copy = self.suspend, self.copy
+        self.backend.suspend, self.backend.resume, self.allocator._copy = self.suspend, self.resume, self.copy
         for name, write in self.writers.items():
             setattr(self.worker, name, self.forgetting(write))
 
@@ -84,6 +89,8 @@ class CopyOnce:
 
     def suspend(self, discardable: Collection[int] = ()) -> None:
         saved, self.saved = self.saved, {}  # After a sleep that fails halfway, no copy is trusted.
+        if self.unchecked:  # This vLLM wakes without calling resume, so a skipped copy could go unchecked.
+            saved = {}
         present: dict[int, Contents] = {}
         if not discardable and not self.failed:  # Level 2 discards the parameters, and frees their copies.
             try:
@@ -97,6 +104,16 @@ class CopyOnce:
         finally:
             self.skipped = set()
         self.saved = {at: (buffer, held) for at, held in present.items() if (buffer := self.host_buffer(at)) is not None}
+        self.unchecked = present
+
+    def resume(self, tags: list[str] | None = None) -> None:
+        """An error here leaves vLLM's scheduler paused, so no request runs (wake_up in v1/engine/core.py)."""
+        self.stock_resume(tags)
+        if self.unchecked and (tags is None or "weights" in tags):
+            present = self.contents()
+            if wrong := sum(present.get(at) != held for at, held in self.unchecked.items()):
+                raise RuntimeError(f"the weights differ after the wake, in {wrong} of {len(self.unchecked)} allocations")
+            self.unchecked = {}
 
     def copy(self, src_ptr: int, dst_ptr: int, nbytes: int) -> None:
         if src_ptr not in self.skipped:

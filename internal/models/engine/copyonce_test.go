@@ -19,8 +19,10 @@ func TestCopyOnceIsUsedOnlyWhereItWasTested(t *testing.T) {
 	}{
 		{"vllm serve m -tp 2 --max_model_len 9", "0.36.0", `"on","on"`, true, true, ""},
 		{"docker run vllm/vllm-openai:latest m", "0.36.0+cu130", `"on"`, true, true, ""},
-		{"vllm serve m", "0.36.1", `"on"`, true, false, "only with vLLM 0.36.0"},
-		{"vllm serve m", "", `"on"`, true, false, "only with vLLM 0.36.0"},
+		{"vllm serve m", "0.36.1", `"on"`, true, true, ""},
+		{"vllm serve m", "1.0.0", `"on"`, true, true, ""},
+		{"vllm serve m", "0.35.0", `"on"`, true, false, "0.36 or later"},
+		{"vllm serve m", "", `"on"`, true, false, "0.36 or later"},
 		{"vllm serve m", "0.36.0", `"on","no memory"`, true, true, "no memory"},
 		{"vllm serve m", "0.36.0", `null`, true, false, "internals differ"},
 		{"vllm serve m", "0.36.0", `{}`, true, false, "internals differ"},
