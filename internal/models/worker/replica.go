@@ -72,6 +72,7 @@ type attempt struct {
 	noSleep              bool      // it failed repeatedly with the options for sleeping
 	noOffload            bool      // it failed with a prefix cache in host memory
 	rejectedOptions      []string  // see engine.Setup
+	requestedAt          time.Time // bounds the wait for its neighbours to settle
 	memoryWaitSince      time.Time // when it began to wait for a measurement of free memory
 	watch                startWatch
 	stalled              bool

@@ -40,9 +40,14 @@ func (w *worker) bringUp(r *replica) {
 	}
 }
 
-// start launches a new engine process for r. If free memory must be measured first, it only begins the measurement, and
-// a later reconcile calls it again.
+// start launches a new engine process for r. If free memory must first settle or be measured, it returns, and a later
+// reconcile calls it again.
 func (w *worker) start(r *replica) {
+	r.attempt.requestedAt = cmp.Or(r.attempt.requestedAt, time.Now())
+	if w.hasUnsettledNeighbour(r) && w.profilesMemory(r.want) && time.Since(r.attempt.requestedAt) < releaseTimeout {
+		r.ChangingTo, r.attempt.memoryWaitSince = schedule.Awake, time.Time{}
+		return
+	}
 	r.attempt.memoryWaitSince = cmp.Or(r.attempt.memoryWaitSince, time.Now())
 	// The memory sample is stale if it predates both the last unmeasured sleep or wake and the request for this start.
 	sampleIsStale := w.lastSample.began.Before(w.lastUnmeasuredSwitchAt) && w.lastSample.began.Before(r.attempt.memoryWaitSince)
@@ -110,6 +115,32 @@ func (w *worker) start(r *replica) {
 		})
 	}()
 	w.resumeAndAwaitReady(r)
+}
+
+// profilesMemory reports whether an engine sizes its KV cache by how its GPUs' free memory falls during its start. It
+// then fails, or takes too much, if another engine changes that memory meanwhile.
+func (w *worker) profilesMemory(e protocol.Engine) bool {
+	kind, _ := engine.Find(e.Kind) // The start reports an unknown one.
+	o := kind.Options(e.Command, e.Env)
+	if w.o.FakeGPUs || !kind.MustFitGPU || o.KVMiB > 0 {
+		return false
+	}
+	return o.GPUMemoryFraction > 0 || e.KVMiB == 0 || w.memoryFor(e, false /* useMaxBudget */).WholeGPU
+}
+
+// hasUnsettledNeighbour reports whether an engine on r's GPUs is going to sleep, waking or stopping, or is about to. The
+// scheduler cannot always know: a start that it suspends may have just ended, and that engine then sleeps instead.
+// Other starts take too long to wait for here, and the scheduler keeps those apart.
+func (w *worker) hasUnsettledNeighbour(r *replica) bool {
+	all := w.lastSample.devices
+	return slices.ContainsFunc(w.sortedReplicas(), func(x *replica) bool {
+		starting := !x.ready && x.want.State == schedule.Awake && x.ChangingTo != schedule.Cold
+		settled := x.ChangingTo == "" && x.State == x.want.State
+		if x.process == nil || starting || settled {
+			return false
+		}
+		return slices.ContainsFunc(selectDevices(all, x.spec.Placement), func(d Device) bool { return isOn(d, all, r.want.Placement) })
+	})
 }
 
 // resumeAndAwaitReady thaws a suspended start if needed, and waits for the engine to become ready within the rest of
