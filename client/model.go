@@ -76,6 +76,12 @@ func (c *Client) SleepModelToDisk(ctx context.Context, name string) (apitype.Mod
 	return fetch[apitype.Model](ctx, c, idempotentPost(modelPath(name, "sleep"), nil).with(values("disk", "true")))
 }
 
+// TryModelLoader is SleepModelToDisk, and has the next wake use vLLM's loader "auto" or "instanttensor", so that it can
+// be timed. The error is a conflict if the model's engines cannot. If the loader fails, their wake does.
+func (c *Client) TryModelLoader(ctx context.Context, name, loader string) (apitype.Model, error) {
+	return fetch[apitype.Model](ctx, c, idempotentPost(modelPath(name, "sleep"), nil).with(values("disk", "true", "loader", loader)))
+}
+
 // UnloadModel stops a model's engines once their requests in flight have finished. It returns at once,
 // and the next request starts the model again. It requires the operator role.
 func (c *Client) UnloadModel(ctx context.Context, name string) (apitype.Model, error) {

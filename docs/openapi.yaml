@@ -6385,6 +6385,16 @@ paths:
           schema:
             description: Keep no copy of the weights, if the engine can reload them
             type: boolean
+        - description: Like disk, and the next wake uses this --load-format of vLLM, so that it can be timed
+          explode: false
+          in: query
+          name: loader
+          schema:
+            description: Like disk, and the next wake uses this --load-format of vLLM, so that it can be timed
+            enum:
+              - auto
+              - instanttensor
+            type: string
       responses:
         "200":
           content:

@@ -151,7 +151,8 @@ func (e *engine) handleRPC(w http.ResponseWriter, r *http.Request) {
 	var call struct {
 		Method string
 		Kwargs struct {
-			Path string `json:"weights_path"`
+			Path   string `json:"weights_path"`
+			Loader string
 		}
 	}
 	if !decode(w, r, &call) {
@@ -163,7 +164,10 @@ func (e *engine) handleRPC(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	err := fmt.Errorf("Method '%s' is not implemented", call.Method) //nolint:staticcheck // vLLM's wording
-	if call.Method == "reload_weights" {
+	switch isTrial := call.Method == "gpupool_try_loader" && e.extension == "gpupool_copyonce"; {
+	case isTrial && call.Kwargs.Loader == os.Getenv("STANDIN_WAKE_FAULT"): // model_executor/model_loader/weight_utils.py
+		err = fmt.Errorf("ImportError: Please install %s", call.Kwargs.Loader)
+	case isTrial || call.Method == "reload_weights":
 		err = e.reload(call.Kwargs.Path)
 	}
 	if err != nil {

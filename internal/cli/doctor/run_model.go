@@ -3,10 +3,13 @@ package doctor
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
+	"net/http"
 	"slices"
 	"time"
 
+	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
 )
 
@@ -93,9 +96,39 @@ func (s *SmokeTest) sleepAndWake(ctx context.Context, name string) (Result, erro
 	if err == nil {
 		repeated, _, err = cycle(s.API.SleepModel)
 	}
+	if err == nil && expected.ReloadS > 0 {
+		var loaders string
+		loaders, err = s.compareLoaders(ctx, name)
+		disk += "; " + loaders
+	}
 	return ok("an engine of %d MiB answers the same after sleeping in %.1f s and waking in %.1f s (expected: %.1f s and %.1f s); "+
 		"the next sleep, with its weights in host memory already, takes %.2f s; %s",
 		expected.AwakeMiB, sleep, wake, expected.SleepS, expected.WakeS, repeated, disk), err
+}
+
+// compareLoaders times a reload with vLLM's default loader and with a fast one, and leaves the model awake. A loader that
+// fails is no fault of the model, which need not use it. The text quotes no engine, whose errors may name paths.
+func (s *SmokeTest) compareLoaders(ctx context.Context, name string) (string, error) {
+	var times []string
+	for _, loader := range []string{"instanttensor", "auto"} {
+		try := func(ctx context.Context, name string) (apitype.Model, error) {
+			return s.API.TryModelLoader(ctx, name, loader)
+		}
+		_, err := s.transitionModel(ctx, name, try, "asleep")
+		if refusal, ok := errors.AsType[*client.Error](err); ok && refusal.Status == http.StatusConflict {
+			return "loaders were not compared: " + refusal.Error(), nil
+		} else if err != nil {
+			return "", err
+		}
+		seconds, err := s.transitionModel(ctx, name, s.API.LoadModel, "awake")
+		if err != nil {
+			_, err = s.transitionModel(ctx, name, s.API.LoadModel, "awake")
+			return "--load-format " + loader + " failed, so the engine was started again (see gpupool models logs)", err
+		}
+		times = append(times, fmt.Sprintf("%.1f s", seconds))
+	}
+	return fmt.Sprintf("a reload takes %s with --load-format instanttensor, which bypasses the page cache, and %s with the default loader",
+		times[0], times[1]), nil
 }
 
 // transitionModel calls act once, then polls until the model is in the given state. It returns the elapsed seconds.

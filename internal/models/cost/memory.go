@@ -76,6 +76,11 @@ type Model struct {
 	// NoOtherGPUs says that there is only one set of GPUs for it, so it must make do with what pinned models leave.
 	NoOtherGPUs bool `json:"-"`
 
+	// LoaderGPUMiB and LoaderHostMiB are the buffers of a fast loader of weights. On the GPU, they take the place of the
+	// KV cache, which is not mapped during a load.
+	LoaderGPUMiB  int64 `json:"-"`
+	LoaderHostMiB int64 `json:"-"`
+
 	// LeastMiB is a lower bound on each device, without any assumed overhead. With less, a start is certain to fail.
 	LeastMiB int64 `json:"-"`
 
@@ -264,6 +269,7 @@ func (m *Model) kvMiB(deviceMiB, capacityMiB int64) int64 {
 	if m.MaxTokens > 0 {
 		wanted = min(wanted, m.TokensMiB(m.MaxTokens))
 	}
+	wanted = max(wanted, min(m.LoaderGPUMiB, cmp.Or(m.declaredMiB(deviceMiB), capacityMiB)-base))
 	return max(min(m.boundKV(wanted), capacityMiB-base), m.FloorKVMiB())
 }
 
@@ -301,7 +307,7 @@ func (m Model) Tokens(kvMiB int64) int {
 // ProcessMiB is the host memory of an engine that has not slept yet.
 func (m Model) ProcessMiB() int64 {
 	if m.Python {
-		return pythonMiB + m.UserOffloadMiB
+		return pythonMiB + m.UserOffloadMiB + m.LoaderHostMiB
 	}
 	return nativeMiB
 }

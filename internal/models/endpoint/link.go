@@ -156,6 +156,7 @@ func (l *workerLink) applyCommand(c schedule.SetEngineState) {
 	s.StateRevision = 0            // not sent yet
 	if c.State != schedule.Awake { // A sleep empties the cache.
 		s.usage.KV = 0
+		s.TryLoader = "" // That was for one wake.
 	}
 	s.observed = schedule.EngineObserved{State: s.observed.State} // Forward the next report even if it equals the last one.
 }
@@ -226,4 +227,31 @@ func (e *Endpoint) AwaitWorkers() {
 // SleepToDisk has a model's idle engines sleep without a copy of their weights, and returns without waiting.
 func (e *Endpoint) SleepToDisk(name string) {
 	e.runInLoopAndWait(func() { e.step(schedule.SleepModel{Model: name, ToDisk: true}) })
+}
+
+// TryLoader is SleepToDisk, and has the engines that it puts to sleep wake with another loader, once. It does nothing
+// and reports false unless all of the model's engines can.
+func (e *Endpoint) TryLoader(name, loader string) (able bool) {
+	e.runInLoopAndWait(func() {
+		var awake []*protocol.Engine
+		for _, l := range e.workers { // map order is irrelevant: all are treated alike
+			for _, status := range l.report.Engines {
+				switch s := l.slots[status.ReplicaName]; {
+				case s == nil || schedule.ModelOf(status.ReplicaName) != name:
+				case !status.CanTryLoader:
+					return
+				case s.State == schedule.Awake:
+					awake = append(awake, &s.Engine)
+				}
+			}
+		}
+		able = true
+		e.step(schedule.SleepModel{Model: name, ToDisk: true})
+		for _, s := range awake {
+			if s.ToDisk {
+				s.TryLoader = loader // It is sent with the wake.
+			}
+		}
+	})
+	return able
 }

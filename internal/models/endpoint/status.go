@@ -118,13 +118,18 @@ func (e *Endpoint) replicas(m *Model) (all []apitype.ModelCopy) {
 	return all
 }
 
-// DescribeSleep returns a sentence for each kind of sleep that a model's running engines use.
+// DescribeSleep returns a sentence for each kind of sleep that a model's running engines use, and for a failed loader.
 func (e *Endpoint) DescribeSleep(model string) (sentences []string) {
 	e.runInLoopAndWait(func() {
 		for _, l := range e.workers { // map order is irrelevant: sorted below
 			for _, s := range l.report.Engines {
+				if schedule.ModelOf(s.ReplicaName) != model {
+					continue
+				}
+				if s.LoaderFailure != "" {
+					sentences = append(sentences, "It uses the default loader, because its --load-format failed: "+s.LoaderFailure+".")
+				}
 				switch {
-				case schedule.ModelOf(s.ReplicaName) != model:
 				case s.CopiesOnce:
 					sentences = append(sentences, "It uses the copy-once sleep: after the first, a sleep copies only what has changed.")
 				case s.StockSleep != "":

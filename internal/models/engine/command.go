@@ -23,7 +23,8 @@ type Command struct {
 	// OffloadMiB is how much of Setup.OffloadMiB the engine was given. It excludes Options.HostKVMiB.
 	OffloadMiB int64
 
-	SizesItself bool // it chooses its KV cache, although Memory.KVMiB is set
+	SizesItself bool       // it chooses its KV cache, although Memory.KVMiB is set
+	FastLoader  FastLoader // the one that it runs with
 
 	installed  string   // the version of vLLM beside its program, or ""
 	engineArgs []string // Args without any container or script around the engine
@@ -56,6 +57,9 @@ type Setup struct {
 
 	// CopyOnce allows sleeps that copy only what has changed; see copyonce.go.
 	CopyOnce bool
+
+	// DefaultLoader replaces Options.FastLoader, which has failed. It is the one exception to the rule above.
+	DefaultLoader bool
 
 	// MaxSequences is the most concurrent requests that an earlier start said its KV cache allows, or 0.
 	MaxSequences int

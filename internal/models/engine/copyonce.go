@@ -25,7 +25,7 @@ func (f flag) allowsCopyOnce() bool {
 	return f.matches("-tp", "--tensor-p|arallel-size", "-q", "--quantization", "--dtype", "--runner", "--enforce-eager",
 		"--enable-lora", "--max-loras", "--max-lora-r|ank", vllmSleepModeFlag, "--sleep-mode-offload-cudagraph",
 		// These select files.
-		"--model", "--rev|ision", "--download-dir", "--hf-token", "--tokenizer", "--tokenizer-mode", "--lora-mod|ules",
+		"--model", "--rev|ision", "--download-dir", "--hf-token", "--tokenizer", "--tokenizer-mode", "--lora-mod|ules", vllmLoaderFlag,
 		// These size the batches and the KV cache.
 		"--max-model|-len", "--max-num-b|atched-tokens", vllmSequencesFlag, vllmMemFractionFlag, vllmKVBytesFlag,
 		"--enable-prefix-caching", "--no-enable-prefix-caching", "--enable-chunked-prefill",
@@ -40,6 +40,9 @@ func (f flag) allowsCopyOnce() bool {
 func copyOnceObstacle(f flags, version string) string {
 	if version != "" && !versionAtLeast(version, 0, 36) {
 		return "the faster one needs vLLM 0.36 or later"
+	}
+	if !hasTestedLoader(f, vllmOptions(f, nil)) {
+		return "its command has --load-format " + f.value(vllmLoaderFlag)
 	}
 	if i := slices.IndexFunc(f.options, func(o flag) bool { return !o.allowsCopyOnce() }); i >= 0 {
 		return "its command has " + f.options[i].name

@@ -12,6 +12,7 @@ Nothing is imported or changed before gpupool calls the extension, so it cannot 
 
 import importlib
 import inspect
+import os
 import sys
 from collections.abc import Callable, Collection
 from typing import Any
@@ -121,7 +122,7 @@ class CopyOnce:
 
 
 class Extension:
-    """vLLM makes this a base class of its worker, so that /collective_rpc reaches the method (v1/worker/worker_base.py)."""
+    """vLLM makes this a base class of its worker, so that /collective_rpc reaches the methods (v1/worker/worker_base.py)."""
 
     def gpupool_copy_once(self: Any) -> str:
         """Returns "on", or why the stock sleep stays."""
@@ -134,3 +135,13 @@ class Extension:
         except Exception as error:  # noqa: BLE001 (An exception in a call could end the engine.)
             return f"its internals differ: {error!r}"
         return "on"
+
+    def gpupool_try_loader(self: Any, loader: str, io_depth: str) -> None:
+        """Reloads the weights with another --load-format, once. It is here because vLLM takes only one extension."""
+        os.environ.setdefault("INSTANTTENSOR_IO_DEPTH", io_depth)
+        config = self.vllm_config.load_config
+        own, config.load_format = config.load_format, loader
+        try:
+            self.reload_weights()
+        finally:
+            config.load_format = own

@@ -87,6 +87,9 @@ type Kind struct {
 	// Reload replaces the weights of an idle engine that has memory for them. "" reads the present ones again.
 	Reload func(ctx context.Context, c *Client, weights string) error
 
+	// TryLoader reads the present weights again, with another loader than the engine's own.
+	TryLoader func(ctx context.Context, c *Client, loader string) error
+
 	entrypoint      []string // the start of its command, which its images imply
 	adapterPaths    []string // the APIs that honour SetTarget; nil means all
 	progressMetrics []string // see Client.Progress
@@ -128,6 +131,7 @@ type Abilities struct {
 	CanSleepMidRequest bool // it sleeps with requests in flight, and finishes them after it wakes
 	CanReloadWeights   bool
 	CanRestOnDisk      bool     // see Kind.SleepToDisk
+	CanTryLoader       bool     // see Kind.TryLoader
 	Models             []string // model and adapter names that it already serves
 
 	CopiesOnce bool   // its later sleeps copy only what has changed

@@ -15,7 +15,8 @@ type Options struct {
 	HostKVMiB    int64 // KV cache that the command itself offloads to host memory
 	CanOffloadKV bool  // gpupool may add KV cache offloading, because no option conflicts with it
 
-	CanRestOnDisk bool // no option prevents Kind.SleepToDisk
+	CanRestOnDisk bool       // no option prevents Kind.SleepToDisk
+	FastLoader    FastLoader // only on one GPU
 
 	Source   string // model path or Hugging Face id, as given
 	Revision string

@@ -68,6 +68,7 @@ func vLLM() Kind {
 		LoadAdapter:     adapterAPI("/v1/").load,
 		UnloadAdapter:   adapterAPI("/v1/").unload,
 		Reload:          reloadVLLM,
+		TryLoader:       tryVLLMLoader,
 		progressMetrics: []string{"vllm:generation_tokens_total", "vllm:prompt_tokens_total", "vllm:kv_cache_usage_perc"},
 		isModule:        func(word string) bool { return strings.HasPrefix(word, "vllm.entrypoints.") },
 		entrypoint:      []string{"vllm", "serve"},
@@ -131,6 +132,7 @@ func prepareVLLM(c *Command, s Setup) error {
 		addCopyOnce(c)
 		offloadVLLM(c, freeSharedMemoryMiB())
 	}
+	prepareVLLMLoader(c)
 	sizeVLLM(c, s)
 	limitVLLMSequences(c, s)
 	if !s.LoRA.IsZero() {
@@ -242,7 +244,9 @@ func inspectVLLM(ctx context.Context, c *Client, started Command) Abilities {
 	o := vllmOptions(started.userFlags, nil)
 	// Since 0.36, level 2 discards only what a reload rewrites (_discardable_parameters in v1/worker/gpu_worker.py).
 	abilities.CanRestOnDisk = abilities.CanSleep && o.CanRestOnDisk && versionAtLeast(info.Version, 0, 36)
-	abilities.CanReloadWeights = err == nil && modern &&
+	abilities.CanTryLoader = abilities.CanRestOnDisk && abilities.CopiesOnce && o.Devices == 1
+	loaderHasRoom := started.FastLoader.Name == "" || abilities.CanRestOnDisk // It needs the place of the sleeping KV cache.
+	abilities.CanReloadWeights = err == nil && modern && loaderHasRoom &&
 		o.EngineSharingKey != "" && // The user's flags allow a reload.
 		!parseFlags(started.engineArgs, vLLM().isProgram).has("--enable-lora")
 	return abilities
@@ -314,7 +318,7 @@ func withVLLMModel(f flags) flags {
 	return f
 }
 
-func vllmOptions(f flags, _ []string) Options {
+func vllmOptions(f flags, env []string) Options {
 	f = withVLLMModel(f)
 	o := Options{
 		Source:            cmp.Or(f.value("--model"), first(f.positional)),
@@ -337,21 +341,24 @@ func vllmOptions(f flags, _ []string) Options {
 	o.CacheBlocks = f.maxConcurrency(0, vllmSequencesFlag)
 	o.readPrecision(f)
 	o.readVLLMOffload(f)
+	if o.Devices == 1 {
+		o.FastLoader = FindFastLoader(strings.ToLower(f.value(vllmLoaderFlag)), env)
+	}
 	for _, module := range f.last("--lora-mod|ules") {
 		o.StaticAdapters = append(o.StaticAdapters, parseAdapter(module, "name", "path"))
 	}
 
 	// A reload restores no separate draft model, offloaded weights or pooled Engram tables. Other loaders and experts
 	// that move between GPUs are not known to be safe, and a configuration file could ask for any of these.
-	o.CanRestOnDisk = !strings.Contains(strings.ToLower(o.Source), "gguf") && o.WeightsOffloadMiB == 0 &&
+	o.CanRestOnDisk = !strings.Contains(strings.ToLower(o.Source), "gguf") && o.WeightsOffloadMiB == 0 && hasTestedLoader(f, o) &&
 		!f.has("-sc", "--speculative|-config", "--spec-m|odel", "--spec-me|thod", "--offload-g|roup-size", "--engram|-config",
-			"--load-f|ormat", "--enable-eplb", "--config", "--no-enable-sleep|-mode")
+			"--enable-eplb", "--config", "--no-enable-sleep|-mode")
 
 	// Models with the same EngineSharingKey can share an engine by reloading weights. A reload keeps the first model's
 	// quantization, draft model and adapters, and takes no revision, so commands with such options get no key.
-	if o.Source != "" &&
+	if o.Source != "" && hasTestedLoader(f, o) &&
 		!f.has("-q", "--quantization", "-sc", "--speculative|-config", "--speculative-model", "--config",
-			"--rev|ision", "--lora-mod|ules", "--load-format") &&
+			"--rev|ision", "--lora-mod|ules") &&
 		!strings.HasSuffix(o.Source, ".gguf") {
 		o.EngineSharingKey = vllmEngineSharingKey(f)
 	}

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"maps"
+	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -73,6 +74,14 @@ func readCheckpoint(dir, format string, files []string) (Info, error) {
 		return Info{}, fmt.Errorf("%s: expected weights, got no tensor data; download it again", files[0])
 	}
 	info.WeightsMiB = toMiB(bytes)
+	for _, t := range info.tensors { // map order is irrelevant: a maximum
+		info.LargestTensorMiB = max(info.LargestTensorMiB, toMiB(t.bytes))
+	}
+	for _, file := range files {
+		if stat, err := os.Stat(file); err == nil {
+			info.LargestFileMiB = max(info.LargestFileMiB, toMiB(stat.Size()))
+		}
+	}
 	if err := info.setFamily(root); err != nil {
 		return Info{}, err
 	}

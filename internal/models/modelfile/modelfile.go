@@ -44,6 +44,8 @@ type Info struct {
 
 	// WeightsMiB is the size of the weights once loaded. vLLM loads float32 as 16 bit by default.
 	WeightsMiB int64
+	// LargestTensorMiB and LargestFileMiB are sizes on disk, of a checkpoint in Hugging Face's layout.
+	LargestTensorMiB, LargestFileMiB int64
 	// ExpertsMiB and EmbeddingsMiB are parts of WeightsMiB, which some engine options treat differently.
 	ExpertsMiB, EmbeddingsMiB int64
 	Quantized                 bool

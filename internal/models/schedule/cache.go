@@ -106,9 +106,9 @@ func (e *engine) setKVCacheSize(kvMiB int64) {
 		return
 	}
 	size := e.plannedSize()
-	e.kvMiB, e.minKVMiB = max(cmp.Or(kvMiB, size.KVMiB), min(size.KVMiB, m.memory().FloorKVMiB())), size.KVMiB
+	e.kvMiB, e.minKVMiB = max(cmp.Or(kvMiB, size.KVMiB), min(size.KVMiB, max(m.memory().FloorKVMiB(), m.Memory.LoaderGPUMiB))), size.KVMiB
 	if m.Memory.HasResizableKVCache() && m.Memory.DeclaredShare == 0 && m.Memory.Parallel == 0 {
-		e.minKVMiB = min(size.KVMiB, m.memory().RequiredKVMiB())
+		e.minKVMiB = min(size.KVMiB, max(m.memory().RequiredKVMiB(), m.Memory.LoaderGPUMiB))
 	}
 	// Without an estimate that fits, awakeMiB stays 0, which means that the engine needs all others asleep.
 	if size.AwakeMiB > 0 && size.AwakeMiB < w.UsableGPUMiB && !m.startWithOthersAsleep {

@@ -48,6 +48,8 @@ func (in Input) Estimate(deviceMiB int64) cost.Model {
 		UserKVMiB:             o.KVMiB,
 		SplitsLayers:          in.Kind.SplitsLayers,
 		FitMarginMiB:          o.FitMarginMiB,
+		LoaderGPUMiB:          o.FastLoader.GPUMiB(in.Files),
+		LoaderHostMiB:         o.FastLoader.HostMiB,
 	}
 
 	// These two concern KV cache that is offloaded to host memory. weightsMiB accounts for offloaded weights.

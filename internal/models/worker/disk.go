@@ -21,7 +21,10 @@ import (
 // An engine whose weights rest on disk sleeps without a copy of them, and reads its files again to wake. Those must be
 // the files that it started with, because it keeps their configuration, tokenizer and prefix cache.
 
-var errFilesChanged = errors.New("its weights changed or vanished on disk, so it must start again")
+var (
+	errFilesChanged = errors.New("its weights changed or vanished on disk, so it must start again")
+	errReload       = errors.New("the engine did not reload its weights")
+)
 
 // readAhead returns the weight files of an engine, by path, and their size. If they fit in cacheMiB, it reads them into
 // the page cache. On a network file system, reading them takes most of the start time.
@@ -34,7 +37,8 @@ func readAhead(ctx context.Context, e protocol.Engine, cacheMiB int64) (files ma
 	people.As(user, func() error { //nolint:errcheck // The engine's start reports it.
 		kind, _ := engine.Find(e.Kind) // The start reports an unknown one.
 		command, env := kind.Unwrap(e.Command, append(env, e.Env...))
-		if o := kind.Options(e.Command, e.Env); o.CanRestOnDisk { // An adapter's files must not pass for the model's.
+		o := kind.Options(e.Command, e.Env)
+		if o.CanRestOnDisk { // An adapter's files must not pass for the model's.
 			command = []string{"", o.Source, filepath.Join(e.Dir, o.Source)}
 		}
 		names, bytes := engine.Weights(command, env), int64(0)
@@ -45,7 +49,8 @@ func readAhead(ctx context.Context, e protocol.Engine, cacheMiB int64) (files ma
 			}
 		}
 		mib = bytes >> 20
-		if mib > cacheMiB { // The first file would be evicted before the last is read.
+		tooLarge := mib > cacheMiB // The first file would be evicted before the last is read.
+		if tooLarge || o.FastLoader.BypassesPageCache() {
 			return nil
 		}
 		for _, name := range names {
@@ -96,10 +101,16 @@ func (w *worker) canRestOnDisk(r *replica) bool {
 		w.maySleep(r.want) && !r.want.NoDisk && w.historyOf(r.spec).cannotRestOnDisk == "" && !w.o.FakeGPUs
 }
 
-// diskWaker returns the function that wakes a replica whose weights rest on disk. The KV cache wakes last, because a
-// reload needs spare GPU memory. Until then the engine runs no request.
-func (w *worker) diskWaker(r *replica) func(context.Context) error {
-	p, abilities, files, gpus := r.process, r.abilities, r.files, w.locksOf(r)
+// diskWaker returns the function that wakes a sleeping replica with weights from disk: those at a path, or for "" its
+// own. The KV cache wakes last, because a reload needs spare GPU memory. Until then the engine runs no request.
+func (w *worker) diskWaker(r *replica, weights string) func(context.Context) error {
+	p, abilities, files, gpus, trial := r.process, r.abilities, r.files, w.locksOf(r), r.triedLoader
+	reload := func(ctx context.Context) error {
+		if trial != "" {
+			return p.kind.TryLoader(ctx, p.client, trial)
+		}
+		return p.kind.Reload(ctx, p.client, weights)
+	}
 	return func(ctx context.Context) error {
 		allocate := func(wake engine.Switch) error {
 			if err := files.check(); err != nil { // They may also change while they are read.
@@ -114,8 +125,8 @@ func (w *worker) diskWaker(r *replica) func(context.Context) error {
 		if err := allocate(p.kind.WakeWeights); err != nil {
 			return err
 		}
-		if err := p.kind.Reload(ctx, p.client, ""); err != nil {
-			return cmp.Or(files.check(), fmt.Errorf("the engine did not reload its weights: %w", err))
+		if err := reload(ctx); err != nil {
+			return cmp.Or(files.check(), fmt.Errorf("%w: %w", errReload, err))
 		}
 		return allocate(p.kind.Wake)
 	}

@@ -140,6 +140,8 @@ func runMock(kind string, args []string) {
 		die("ValueError: Please lower max_num_seqs to at most 100 or increase gpu_memory_utilization.")
 	case m.fault == "no sleep mode" && slices.Contains(args, "--enable-sleep-mode"): // vLLM issue 48680
 		die("RuntimeError: CUDA Error: invalid argument")
+	case m.fault == "no fast loader" && option(args, "--load-format") != "auto": // vllm/model_executor/model_loader/weight_utils.py
+		die("ImportError: Please install instanttensor via `pip install vllm[instanttensor]`")
 	case m.fault == "large" && share < 0.9: // vllm/v1/core/kv_cache_planning.py
 		die("ValueError: No available memory for the cache blocks.")
 	}
@@ -204,6 +206,10 @@ func (m *mockEngine) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	case "/collective_rpc":
 		if body.Method == "gpupool_copy_once" { // engine/copyonce.py
 			fmt.Fprint(w, `{"results":["on"]}`)
+			return
+		}
+		if m.fault == "fast loader fails" && cmp.Or(body.Kwargs["loader"], option(os.Args, "--load-format")) != "auto" { // instanttensor/_impl.py
+			http.Error(w, "buffer_size exceeds device memory budget", http.StatusInternalServerError)
 			return
 		}
 		if m.fault == "dies reloading" { // a child keeps the connection open, so the exit is noticed first

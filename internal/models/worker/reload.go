@@ -39,10 +39,15 @@ func (w *worker) hasPendingTakeover(donor *replica) bool {
 // takeOver moves the donor's engine to r and loads r's weights into it. If that fails the weights are in an unknown
 // state, so the engine is stopped and r starts cold.
 func (w *worker) takeOver(r, donor *replica) {
-	// Prepare the wake first: waker reads the donor's process state, which is cleared below.
-	wake := func(context.Context) error { return nil }
-	if donor.State == schedule.Asleep {
-		wake = w.waker(donor)
+	// A fast loader needs the place of the KV cache, so it loads into a sleeping engine, and the default one into an
+	// awake one. Prepare that first, from the donor's process state, which is cleared below.
+	loadsAsleep := donor.process.hasFastLoader() && !w.o.FakeGPUs
+	prepare := func(context.Context) error { return nil }
+	switch {
+	case loadsAsleep && donor.State == schedule.Awake:
+		prepare = w.sleeper(donor, true /* toDisk */)
+	case !loadsAsleep && donor.State == schedule.Asleep:
+		prepare = w.waker(donor)
 	}
 
 	// Move the process to r, and leave the donor cold.
@@ -61,12 +66,16 @@ func (w *worker) takeOver(r, donor *replica) {
 	r.spec = r.want
 	files := &weightFiles{spec: r.want}
 	r.files, r.frozen, r.sleptToDisk = files, false, false
-	r.stall, r.wakesSinceLoad = stallWatch{}, 0
+	r.stall, r.wakesSinceLoad, r.triedLoader = stallWatch{}, 0, ""
 	r.spec.Weights = cmp.Or(r.want.Weights, p.kind.Options(r.want.Command, r.want.Env).Source)
 	p.output.rename(r.ReplicaName)
 
 	// Wake the engine and load the weights, outside the worker's loop.
 	weights, abilities, h := r.spec.Weights, r.abilities, w.historyOf(r.spec)
+	load := func(ctx context.Context) error { return p.kind.Reload(ctx, p.client, weights) }
+	if loadsAsleep {
+		load = w.diskWaker(r, weights)
+	}
 	answer := h.answer
 	if answer.IsZero() && r.answer.HasLogprobs() {
 		// The model has never run here, but fine-tunes nearly always agree on the probe. One that does not starts cold
@@ -78,11 +87,11 @@ func (w *worker) takeOver(r, donor *replica) {
 	w.begin(r, operation{
 		to: schedule.Awake, timeout: cmp.Or(r.want.StartTimeout, schedule.DefaultStartTimeout),
 		do: func(ctx context.Context) error {
-			if err := wake(ctx); err != nil {
+			if err := prepare(ctx); err != nil {
 				return err
 			}
 			_ = files.check() // This records them.
-			return p.kind.Reload(ctx, p.client, weights)
+			return load(ctx)
 		},
 		verify: func(ctx context.Context) (err error) {
 			if err = verify(ctx); err == nil {
@@ -96,6 +105,9 @@ func (w *worker) takeOver(r, donor *replica) {
 		},
 		failed: func(err error) {
 			r.reloadMismatched = errors.Is(err, errMismatch)
+			if loadsAsleep && errors.Is(err, errReload) {
+				h.giveUpLoader(p, p.output.explain(err))
+			}
 			w.stop(r, switchError{fmt.Errorf("cannot load its weights into a running engine, so it starts cold: %w", err)})
 		},
 	})

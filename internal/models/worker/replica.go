@@ -50,8 +50,9 @@ type processState struct {
 	stall                stallWatch
 
 	files          *weightFiles
-	sleptToDisk    bool // its present or last sleep kept no copy of its weights
-	wakesSinceLoad int  // from host memory, since it last read its weights
+	sleptToDisk    bool   // its present or last sleep kept no copy of its weights
+	triedLoader    string // see protocol.Engine.TryLoader; from that wake until the next sleep
+	wakesSinceLoad int    // from host memory, since it last read its weights
 
 	inferredMiB map[inferredKey]int64 // see infer.go
 
@@ -71,6 +72,7 @@ type attempt struct {
 	useMaxBudget         bool      // it ran out of memory with the default budget
 	noSleep              bool      // it failed repeatedly with the options for sleeping
 	noOffload            bool      // it failed with a prefix cache in host memory
+	loaderFailure        string    // how it failed with its fast loader
 	rejectedOptions      []string  // see engine.Setup
 	requestedAt          time.Time // bounds the wait for its neighbours to settle
 	memoryWaitSince      time.Time // when it began to wait for a measurement of free memory
@@ -280,6 +282,9 @@ func (w *worker) status(r *replica) protocol.Status {
 	s.Placement = cmp.Or(r.spec.Placement, r.want.Placement)
 	if r.process != nil {
 		s.OffloadMiB, s.SizedItself = r.process.command.OffloadMiB, r.process.command.SizesItself
+		if s.HostMiB > 0 { // No measurement sees the loader's buffers, which exist only during a load.
+			s.HostMiB += r.process.command.FastLoader.HostMiB
+		}
 	}
 	if w.hasUnifiedMemory() { // It is part of GPUMiB, and must be booked only once. 0 would mean unknown.
 		s.HostMiB = min(s.HostMiB, 1)
@@ -297,6 +302,10 @@ func (w *worker) status(r *replica) protocol.Status {
 		s.StockSleep = cmp.Or(r.abilities.StockSleep, r.process.output.stockSleepReason())
 		s.CopiesOnce = r.abilities.CopiesOnce && s.StockSleep == ""
 		s.CanRestOnDisk, s.OnDisk = w.canRestOnDisk(r), r.sleptToDisk && s.Phase() != phase.Serving
+		s.CanTryLoader = s.CanRestOnDisk && r.abilities.CanTryLoader
+		if !r.process.hasFastLoader() {
+			s.LoaderFailure = h.loaderFailure
+		}
 		s.Adapters = r.adapters.report(r.want.Adapters)
 	}
 	return s

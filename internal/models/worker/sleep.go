@@ -27,13 +27,11 @@ const (
 // mode, or a CUDA checkpoint. Otherwise it stops the engine.
 func (w *worker) sleep(r *replica) {
 	var freeGPU func(context.Context) error
-	p := r.process
-	abilities := r.abilities
 	if r.sleptToDisk != r.want.ToDisk { // What was measured and checked holds only for the other kind of sleep.
 		r.sleptToDisk, r.checkedAt = r.want.ToDisk, time.Time{}
 		clear(r.gpuMiBByState)
 	}
-	skipMemoryCheck := r.canSkipMemoryCheck()
+	r.triedLoader = ""
 	switch {
 	case w.o.FakeGPUs:
 		r.frozen = true
@@ -42,18 +40,8 @@ func (w *worker) sleep(r *replica) {
 		r.want.ToDisk && !w.canRestOnDisk(r):
 		w.stop(r, nil)
 		return
-	case abilities.CanSleep:
-		sleep, gpus := p.kind.Sleep, w.locksOf(r)
-		if r.want.ToDisk {
-			sleep = p.kind.SleepToDisk
-		}
-		freeGPU = func(ctx context.Context) error {
-			for _, gpu := range gpus {
-				gpu.RLock()
-				defer gpu.RUnlock() //nolint:gocritic // All stay locked until the sleep ends.
-			}
-			return w.o.sleepThroughEngine(ctx, p, sleep, abilities, skipMemoryCheck)
-		}
+	case r.abilities.CanSleep:
+		freeGPU = w.sleeper(r, r.want.ToDisk)
 	case w.canCheckpoint(r) && !r.want.Busy:
 		r.frozen, r.checkpointed = true, true
 		freeGPU = w.freezer(r).Freeze
@@ -62,6 +50,22 @@ func (w *worker) sleep(r *replica) {
 		return
 	}
 	w.beginSleep(r, freeGPU)
+}
+
+// sleeper returns the function that puts a replica to sleep through its engine's own sleep mode.
+func (w *worker) sleeper(r *replica, toDisk bool) func(context.Context) error {
+	p, abilities, gpus, skipMemoryCheck := r.process, r.abilities, w.locksOf(r), r.canSkipMemoryCheck()
+	sleep := p.kind.Sleep
+	if toDisk {
+		sleep = p.kind.SleepToDisk
+	}
+	return func(ctx context.Context) error {
+		for _, gpu := range gpus {
+			gpu.RLock()
+			defer gpu.RUnlock() //nolint:gocritic // All stay locked until the sleep ends.
+		}
+		return w.o.sleepThroughEngine(ctx, p, sleep, abilities, skipMemoryCheck)
+	}
 }
 
 func (w *worker) beginSleep(r *replica, freeGPU func(context.Context) error) {
@@ -170,8 +174,8 @@ func (w *worker) wake(r *replica) {
 	r.wakesSinceLoad++
 	wake, timeout := w.waker(r), switchTimeout
 	if r.sleptToDisk {
-		r.wakesSinceLoad = 0
-		wake, timeout = w.diskWaker(r), cmp.Or(r.want.StartTimeout, schedule.DefaultStartTimeout)
+		r.wakesSinceLoad, r.triedLoader = 0, r.want.TryLoader
+		wake, timeout = w.diskWaker(r, ""), cmp.Or(r.want.StartTimeout, schedule.DefaultStartTimeout)
 	}
 	firstSkippedCopy := r.abilities.CopiesOnce && r.wakesSinceLoad == 2
 	// Every reload is checked, because a probe costs little beside it.

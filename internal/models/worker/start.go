@@ -69,6 +69,7 @@ func (w *worker) start(r *replica) {
 		FakeGPU:         w.o.FakeGPUs,
 		NoSleep:         r.attempt.noSleep || !w.maySleep(e),
 		CopyOnce:        w.copyOnceFailure(e) == "",
+		DefaultLoader:   cmp.Or(r.attempt.loaderFailure, w.historyOf(e).loaderFailure) != "",
 		MaxSequences:    w.historyOf(e).maxSequences,
 		RejectedOptions: rejected,
 		OffloadMiB:      e.OffloadMiB,
@@ -243,6 +244,10 @@ func (w *worker) prepareRetry(r *replica, e protocol.Engine, p *process) bool {
 				next.rejectedOptions = append(next.rejectedOptions, entry)
 			}
 		}
+	// A loader can fail in any way, so it is blamed only if the engine then starts without it (see recordStart).
+	case p.hasFastLoader() && p.output.failureLines().needKVMiB == 0 && !r.attempt.wasSuspended:
+		next.loaderFailure, next.noSleep = p.output.summary(), r.attempt.noSleep
+		p.output.note("the engine failed (%s); trying this start with the default loader", next.loaderFailure)
 	case p.command.OffloadMiB > 0 && !outOfMemory:
 		p.output.note("the engine failed (%s); trying this start without a prefix cache in host memory", p.output.summary())
 		next.noOffload = true

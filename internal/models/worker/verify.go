@@ -43,6 +43,7 @@ type history struct {
 	cannotSleep      string        // see protocol.Status
 	cannotRestOnDisk string        // likewise
 	copyOnceFailure  string        // likewise
+	loaderFailure    string        // likewise
 	diskFailures     int           // failed sleeps to disk and wakes from it, since the last good one
 	noLogprobs       bool          // an engine died of a probe with logprobs
 	switchFailures   int           // failed sleeps and wakes since the last good wake
@@ -135,7 +136,11 @@ func (w *worker) blameSleep(r *replica, err error) {
 	isOOM, _ := engine.OutOfMemory(err.Error() + output.failureLines().outOfMemory)
 	isOOM = isOOM && (!r.sleptToDisk || w.isCrowded()) // A reload may need more memory than its engine has, every time.
 	excused := !r.ready || isOOM || errors.Is(err, errFilesChanged) || strings.Contains(err.Error()+output.summary(), "Memory usage increased")
+	afterReload := r.sleptToDisk && r.ChangingTo != schedule.Asleep
 	switch {
+	case r.triedLoader != "": // The next engine has its own loader again.
+	case afterReload && r.process.hasFastLoader() && !errors.Is(err, errFilesChanged): // The default loader may still work.
+		h.giveUpLoader(r.process, output.explain(err))
 	case r.abilities.CopiesOnce && !r.sleptToDisk && (!excused || errors.Is(err, errMismatch)): // The stock sleep may still work.
 		h.copyOnceFailure = "the faster one failed: " + output.explain(err)
 		*failures++
@@ -146,6 +151,15 @@ func (w *worker) blameSleep(r *replica, err error) {
 			*verdict = fmt.Sprintf("it failed to sleep or wake %d times in a row: %s", *failures, output.explain(err))
 		}
 	}
+}
+
+func (p *process) hasFastLoader() bool { return p.command.FastLoader.Name != "" }
+
+// giveUpLoader has the model's later engines on this worker use the default loader. See DESIGN.md in package engine for
+// why the present one cannot.
+func (h *history) giveUpLoader(p *process, why string) {
+	h.loaderFailure = why
+	p.output.note("using the default loader from now on, because the fast one failed: %s", why)
 }
 
 // suspectsSleepOptions counts a failed start, and reports whether to try one without the options for sleeping. Some
@@ -161,9 +175,16 @@ func (h *history) suspectsSleepOptions(p *process) bool {
 // recordStart keeps the answer of an engine that has started, and concludes what that start proves.
 func (w *worker) recordStart(r *replica, answer engine.Answer) {
 	h := w.historyOf(r.spec)
-	if r.attempt.noSleep {
+	if why := r.attempt.loaderFailure; why != "" {
+		h.giveUpLoader(r.process, why)
+	}
+	reloadWasWrong := r.reloadMismatched && h.answer.Matches(answer) // Otherwise the cause was new files.
+	switch {
+	case r.attempt.noSleep:
 		h.cannotSleep = "it starts only without the options for sleeping"
-	} else if r.reloadMismatched && h.answer.Matches(answer) { // So the cause was the reload, and not new files.
+	case reloadWasWrong && r.process.hasFastLoader() && h.loaderFailure == "":
+		h.giveUpLoader(r.process, errMismatch.Error())
+	case reloadWasWrong:
 		h.cannotSleep = errMismatch.Error()
 	}
 	h.answer, r.answer = answer, answer

@@ -50,9 +50,16 @@ func (s *modelAPI) modelOperationRoutes(g group) {
 
 func (s *modelAPI) sleepModel(ctx context.Context, in *struct {
 	ModelPath
-	Disk bool `query:"disk" doc:"Keep no copy of the weights, if the engine can reload them"`
+	Disk   bool   `query:"disk" doc:"Keep no copy of the weights, if the engine can reload them"`
+	Loader string `query:"loader" enum:"auto,instanttensor" doc:"Like disk, and the next wake uses this --load-format of vLLM, so that it can be timed"`
 }) (*response[apitype.Model], error) {
-	if err := s.Models.Sleep(in.Model, in.Disk); err != nil {
+	var err error
+	if in.Loader != "" {
+		err = s.Models.TryLoader(in.Model, in.Loader)
+	} else {
+		err = s.Models.Sleep(in.Model, in.Disk)
+	}
+	if err != nil {
 		return nil, err
 	}
 	return s.getModel(ctx, &in.ModelPath)

@@ -10,7 +10,7 @@ import (
 )
 
 // Warnings reports the pools that lack the memory to keep their models asleep (weights offloaded to host memory), so
-// that swaps read from disk or become cold starts.
+// that swaps read from disk or become cold starts, and the reloads that are too slow.
 func (s *Serving) Warnings() (warnings []string) {
 	all, _ := s.resolver.resolveAll(s.store.all())
 	var pools []string
@@ -20,7 +20,7 @@ func (s *Serving) Warnings() (warnings []string) {
 			warnings = append(warnings, s.coldStartWarnings(model.Class.Pool, all)...)
 		}
 	}
-	return warnings
+	return append(warnings, reloadWarnings(all, s.endpoint.Ledgers())...)
 }
 
 // coldStartWarnings checks whether all models of a pool can keep an engine running, given all its GPUs. A sleeping

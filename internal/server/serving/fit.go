@@ -291,6 +291,9 @@ func (rm *resolvedModel) warnings(dev device, size cost.Footprint) (all []string
 		all = append(all, fmt.Sprintf("it will not start: its command gives it %s of KV cache, and one request of %d tokens needs %s",
 			gib(m.UserKVMiB), m.ContextTokens, gib(m.FullContextKVMiB())))
 	}
+	if why := rm.whyNoRoomFor(rm.options.FastLoader, size); why != "" {
+		all = append(all, why+": it may run out of memory, or make a neighbour do so. Give it a larger cache, or use the default loader")
+	}
 
 	taken := max(size.AwakeMiB, int64(m.UserGPUMemoryFraction*float64(dev.sliceMiB)))
 	hasMemoryFlag := m.UserGPUMemoryFraction > 0 || m.UserKVMiB > 0

@@ -16,6 +16,7 @@ import (
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/site/proc"
 	"github.com/gpupool/gpupool/internal/site/program"
+	"github.com/gpupool/gpupool/internal/site/unittest"
 	"github.com/gpupool/gpupool/test/harness"
 )
 
@@ -125,6 +126,14 @@ func (s cudaServer) sleep(model string) int64 {
 	s.t.Logf("a sleep of %s copied %d MiB in %s of CPU time; it keeps %d MiB on the GPU and %d of RAM; %d are pinned",
 		model, after-before, cpu-cpuBefore, e.GPUMiB, e.HostMiB, pinned)
 	return after - before
+}
+
+func (s cudaServer) sleepToDisk(model string) {
+	s.t.Helper()
+	s.waitFor("it is idle", func() bool { return s.model(model).Running == 0 })
+	_, err := s.server.Client(s.api.url).SleepModelToDisk(s.ctx, model)
+	harness.Must(s.t, err)
+	unittest.Equal(s.t, "on disk", s.engine(model, "asleep").OnDisk, true)
 }
 
 // starts counts the processes that vLLM has logged for a model.

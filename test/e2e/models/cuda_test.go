@@ -30,10 +30,7 @@ func (s cudaServer) checkSleeps(model string, estimate apitype.ModelFit, percent
 		unittest.Equal(t, "pinned memory counts as RAM", s.engine(model, "asleep").HostMiB > estimate.WeightsMiB, true)
 		unittest.Equal(t, "answer after a sleep", ask(), want)
 	}
-	s.waitFor("it is idle", func() bool { return s.model(model).Running == 0 })
-	_, err := s.server.Client(s.api.url).SleepModelToDisk(s.ctx, model)
-	harness.Must(t, err)
-	unittest.Equal(t, "on disk", s.engine(model, "asleep").OnDisk, true)
+	s.sleepToDisk(model)
 	unittest.Equal(t, "answer after a reload", ask(), want)
 	unittest.Equal(t, "starts", s.starts(model), 1)
 }
@@ -70,6 +67,7 @@ func TestCUDAModelsTakeTurns(t *testing.T) {
 	line := regexp.MustCompile(`\w+ +run-model.*`).FindString(s.run("doctor", "--run").Stdout)
 	t.Log(line)
 	unittest.Contains(t, "doctor", line, "the next sleep")
+	unittest.Contains(t, "doctor", line, "s with --load-format instanttensor")
 
 	// A user's own backend turns gpupool's off.
 	s.mustRun(append(append([]string{"models", "set", "chat", "--"}, s.model("chat").Spec.Command...), "--sleep-mode-backend", "cumem")...)
@@ -120,10 +118,35 @@ func TestCUDAKindsOfModels(t *testing.T) {
 	}
 }
 
-func TestCUDASleepKeepsEveryByte(t *testing.T) {
+func TestCUDASleepKeepsEveryByte(t *testing.T) { runComparison(t, "compare_sleeps.py") }
+
+func TestCUDALoadersGiveTheSameBytes(t *testing.T) { runComparison(t, "compare_loaders.py") }
+
+// TestCUDAFastLoaders has two fine-tunes rest on disk and share an engine.
+func TestCUDAFastLoaders(t *testing.T) {
+	for _, loader := range []string{"instanttensor", "fastsafetensors"} {
+		t.Run(loader, func(t *testing.T) {
+			s := newCUDAServer(t, "1 RTX-4090")
+			s.env = append(s.env, "CUDA_STANDIN_THIN=")
+			options := strings.Fields("-- --kv-cache-memory-bytes 12G --enforce-eager --no-enable-prefix-caching --load-format " + loader)
+			s.add("b", s.checkpoint("b/same", "small"), options...) // Drawn weights of another name would fail the check.
+			want := s.answer("b", 10, 4)
+			s.add("a", s.checkpoint("a/same", "small"), options...)
+			unittest.Equal(t, "answer after a takeover", s.answer("a", 10, 4), want)
+			unittest.Contains(t, "models show", s.model("a").Fit.Summary, "copy-once sleep")
+			s.sleep("a")
+			unittest.Equal(t, "answer after a sleep", s.answer("a", 10, 4), want)
+			s.sleepToDisk("a")
+			unittest.Equal(t, "answer after a reload", s.answer("a", 10, 4), want)
+			unittest.Equal(t, "starts", s.starts("a")+s.starts("b"), 1)
+		})
+	}
+}
+
+func runComparison(t *testing.T, script string) {
 	s := newCUDAServer(t, "1 RTX-4090")
 	s.env = append(s.env, "CUDA_STANDIN_THIN=", "PYTHONPATH="+s.install+"/libs:"+hosttest.RepoRoot(t)+"/internal/models/engine")
-	for _, line := range regexp.MustCompile(`RESULT .*`).FindAllString(s.python("-B", cudaRuntime+"compare_sleeps.py", t.TempDir(), s.install+"/tokenizer"), -1) {
+	for _, line := range regexp.MustCompile(`RESULT .*`).FindAllString(s.python("-B", cudaRuntime+script, t.TempDir(), s.install+"/tokenizer"), -1) {
 		t.Log(line)
 	}
 }

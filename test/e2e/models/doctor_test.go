@@ -12,12 +12,13 @@ func TestDoctorRunSleepsAModel(t *testing.T) {
 	hosttest.Long(t)
 	t.Parallel()
 	for fault, want := range map[string]string{
-		"none":    `ok +run-model +an engine of \d+ MiB answers the same.*the next sleep.*reloads in`,
-		"reload":  `(?i)fail +run-model .* answers differently`,
-		"garbage": `(?i)fail +run-model .* answers differently`,
-		"stale":   `(?i)fail +run-model .* answers differently`,
-		"sleep":   `(?i)fail +run-model .* instead of asleep.*illegal memory access`,
-		"exit":    `(?i)fail +run-model .* instead of awake`,
+		"none":          `ok +run-model +an engine of \d+ MiB answers the same.*the next sleep.*reloads in.*s with --load-format instanttensor.*s with the default`,
+		"instanttensor": `ok +run-model .*instanttensor failed, so the engine was started again`,
+		"reload":        `(?i)fail +run-model .* answers differently`,
+		"garbage":       `(?i)fail +run-model .* answers differently`,
+		"stale":         `(?i)fail +run-model .* answers differently`,
+		"sleep":         `(?i)fail +run-model .* instead of asleep.*illegal memory access`,
+		"exit":          `(?i)fail +run-model .* instead of awake`,
 	} {
 		t.Run(fault, func(t *testing.T) {
 			s := newModelServer(t, 1, "0.36.0")
@@ -30,8 +31,8 @@ func TestDoctorRunSleepsAModel(t *testing.T) {
 			}
 			if fault == "none" {
 				s.wantStarts("chat", 1)
-				if got := s.events("reload", "chat"); len(got) != 1 {
-					t.Errorf("want one reload, got %v", got)
+				if got := s.events("reload", "chat"); len(got) != 3 {
+					t.Errorf("want a reload with its own loader and two for the comparison, got %v", got)
 				}
 			}
 		})

@@ -40,10 +40,17 @@ class Finder:
 sys.meta_path.insert(0, Finder)
 
 
-@after_import("vllm.distributed.device_communicators.cuda_wrapper")
-def choose_runtime(module: Any) -> None:
-    """vLLM takes the first libcudart in its memory map, and other packages load NVIDIA's by path."""
-    module.find_loaded_library = lambda name: os.path.join(HERE, "libcudart.so.13")
+def keep_out_real_runtime(library_class: Any) -> None:
+    """vLLM and InstantTensor take the first libcudart in their memory map, and other packages load NVIDIA's by path."""
+    original = library_class.__init__
+
+    def load(self: Any, name: Any, *args: Any, **kwargs: Any) -> None:
+        original(self, os.path.join(HERE, "libcudart.so.13") if "libcudart.so" in str(name) else name, *args, **kwargs)
+
+    library_class.__init__ = load
+
+
+keep_out_real_runtime(ctypes.CDLL)
 
 
 @after_import("triton.runtime.jit")

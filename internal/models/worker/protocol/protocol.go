@@ -142,6 +142,9 @@ type Engine struct {
 	Download Download      `json:"download,omitzero"`
 	Probe    Probe         `json:"probe,omitzero"`
 	Texts    []engine.Text `json:"texts,omitempty"` // its revision's script and configuration files
+
+	// TryLoader names the loader for its next wake from disk. It is sent only after Status.CanTryLoader.
+	TryLoader string `json:"try_loader,omitempty"`
 }
 
 // Download says how to get a model's files again. Workers of 0.7.0 and earlier ignore it.
@@ -309,6 +312,9 @@ type Status struct {
 
 	// CopyOnceFailure says after which failure the model's engines keep to their stock sleep, or is "".
 	CopyOnceFailure string `json:"copy_once_failure,omitempty"`
+
+	CanTryLoader  bool   `json:"tries_loader,omitempty"`   // see engine.Abilities
+	LoaderFailure string `json:"loader_failure,omitempty"` // why it does not use the fast loader that its command names
 }
 
 // Phase returns the phase that the status encodes. A reload looks like a start.

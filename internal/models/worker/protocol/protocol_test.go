@@ -64,6 +64,12 @@ var (
 	reportWithKind = strings.Replace(reportWithTerm, `"answered":true,"failure":"w"`, `"answered":true,"failure":"w","route":"/r","context_tokens":1`, 1)
 )
 
+// Or those for loaders.
+var (
+	wantWithLoader   = strings.Replace(wantWithKind, `"script":true}]`, `"script":true}],"try_loader":"l"`, 1)
+	reportWithLoader = strings.Replace(reportWithKind, `"copy_once_failure":"w"`, `"copy_once_failure":"w","tries_loader":true,"loader_failure":"w"`, 1)
+)
+
 func TestEncodedForm(t *testing.T) {
 	for _, c := range []struct {
 		line    string
@@ -76,7 +82,8 @@ func TestEncodedForm(t *testing.T) {
 		{want3, &DesiredState{}, false}, {report3, &Report{}, false},
 		{want4, &DesiredState{}, false}, {report4, &Report{}, false},
 		{wantWithTerm, &DesiredState{}, false}, {reportWithTerm, &Report{}, false},
-		{wantWithKind, &DesiredState{}, true}, {reportWithKind, &Report{}, true},
+		{wantWithKind, &DesiredState{}, false}, {reportWithKind, &Report{}, false},
+		{wantWithLoader, &DesiredState{}, true}, {reportWithLoader, &Report{}, true},
 		{`{"usage":"m","kv":0.5,"waiting":1,"queries":3,"hits":2}`, &Usage{}, true},
 	} {
 		if err := json.Unmarshal([]byte(c.line), c.message); err != nil {
