@@ -107,7 +107,8 @@ type llamaRun struct {
 // byHand starts the command and asks it, and returns a zero load if that fails.
 func (h *gpuHost) byHand(program string, run llamaRun) (_ llamaLoad, stop func()) {
 	cmd := exec.CommandContext(h.ctx, program, append([]string{"-m", run.path, "--host", "127.0.0.1", "--port", "0"}, run.flags...)...)
-	cmd.Env = slices.Concat(h.env, run.env)
+	// llama.cpp may crash just after a failed allocation, before its log's thread has written that. The stand-in writes at once.
+	cmd.Env = slices.Concat(h.env, run.env, []string{"CUDA_STANDIN_TRACE=1"})
 	output, err := cmd.StderrPipe()
 	harness.Must(h.t, err)
 	harness.Must(h.t, cmd.Start())

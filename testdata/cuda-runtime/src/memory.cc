@@ -128,7 +128,10 @@ bool book(int64_t bytes, int ordinal) {
 	Context &c = contexts[ordinal];
 	if (!c.open && (ordinal != currentDevice() || !openContext())) return false;
 	size_t free, total;
-	if (bytes > 0 && (memoryInfo(ordinal, &free, &total), free < (size_t)bytes)) return false;
+	if (bytes > 0 && (memoryInfo(ordinal, &free, &total), free < (size_t)bytes)) {
+		if (getenv("CUDA_STANDIN_TRACE")) fprintf(stderr, "CUDA stand-in: out of memory\n");
+		return false;
+	}
 	c.slot->changes++;
 	c.slot->mib = (c.bytes += bytes) / MIB;
 	c.slot->changes++;
