@@ -38,6 +38,7 @@ func (s cudaServer) checkSleeps(model string, estimate apitype.ModelFit, percent
 // TestCUDAModelsTakeTurns follows the README on an RTX 4090, with exactly the commands that gpupool generates.
 func TestCUDAModelsTakeTurns(t *testing.T) {
 	s := newCUDAServer(t, "1 RTX-4090")
+	s.env = append(s.env, "INSTANTTENSOR_IO_DEPTH=2048") // doctor must not try that loader, whose copies CUDA_STANDIN_THIN would drop.
 	chat, other := s.add("chat", s.checkpoint("chat", "8b")), s.add("other", s.checkpoint("other", "4b"))
 	unittest.Contains(t, "warnings", chat.Warnings, "context is cut")
 	user := openAIClient{s.api.url, strings.TrimSpace(s.mustRun("tokens", "create", "--role", "inference"))}
@@ -67,7 +68,7 @@ func TestCUDAModelsTakeTurns(t *testing.T) {
 	line := regexp.MustCompile(`\w+ +run-model.*`).FindString(s.run("doctor", "--run").Stdout)
 	t.Log(line)
 	unittest.Contains(t, "doctor", line, "the next sleep")
-	unittest.Contains(t, "doctor", line, "s with --load-format instanttensor")
+	unittest.Contains(t, "doctor", line, "loaders were not compared: instanttensor needs about")
 
 	// A user's own backend turns gpupool's off.
 	s.mustRun(append(append([]string{"models", "set", "chat", "--"}, s.model("chat").Spec.Command...), "--sleep-mode-backend", "cumem")...)
@@ -138,6 +139,9 @@ func TestCUDAFastLoaders(t *testing.T) {
 			unittest.Equal(t, "answer after a sleep", s.answer("a", 10, 4), want)
 			s.sleepToDisk("a")
 			unittest.Equal(t, "answer after a reload", s.answer("a", 10, 4), want)
+			line := regexp.MustCompile(`\w+ +run-model.*`).FindString(s.run("doctor", "--run").Stdout)
+			t.Log(line)
+			unittest.Contains(t, "doctor", line, "s with --load-format instanttensor")
 			unittest.Equal(t, "starts", s.starts("a")+s.starts("b"), 1)
 		})
 	}

@@ -3,6 +3,7 @@
 import ctypes
 import gc
 import importlib.machinery
+import mmap
 import os
 import sys
 import time
@@ -16,6 +17,11 @@ HERE = os.path.dirname(__file__)
 # PyTorch's RPATH outranks LD_LIBRARY_PATH, but not a library that is already loaded.
 for soname in "libcuda.so.1", "libcudart.so.13", "libcublasLt.so.13", "libcublas.so.13", "libnccl.so.2":
     ctypes.CDLL(os.path.join(HERE, soname), ctypes.RTLD_GLOBAL)
+
+# vLLM and InstantTensor take the first libcudart in their memory map, and other packages bring NVIDIA's. A page at a low
+# address puts this one first.
+with open(os.path.join(HERE, "libcudart.so.13"), "rb") as runtime:
+    ctypes.CDLL(None).mmap(ctypes.c_void_p(1 << 36), ctypes.c_size_t(1), mmap.PROT_READ, mmap.MAP_PRIVATE, runtime.fileno(), ctypes.c_long(0))
 
 gc.set_threshold(100_000)  # Only saves time: imports trigger fewer collections.
 
@@ -38,19 +44,6 @@ class Finder:
 
 
 sys.meta_path.insert(0, Finder)
-
-
-def keep_out_real_runtime(library_class: Any) -> None:
-    """vLLM and InstantTensor take the first libcudart in their memory map, and other packages load NVIDIA's by path."""
-    original = library_class.__init__
-
-    def load(self: Any, name: Any, *args: Any, **kwargs: Any) -> None:
-        original(self, os.path.join(HERE, "libcudart.so.13") if "libcudart.so" in str(name) else name, *args, **kwargs)
-
-    library_class.__init__ = load
-
-
-keep_out_real_runtime(ctypes.CDLL)
 
 
 @after_import("triton.runtime.jit")
