@@ -34,7 +34,7 @@ unpack() {
 
 if [[ $(cat bin/cuda/version 2>/dev/null) != "${WHEELS[*]}" ]]; then
   echo "fetching NVIDIA's ptxas and cuda.h from PyPI: once, 45 MB"
-  rm -rf bin/cuda
+  rm -rf bin/cuda/nvidia bin/cuda/nvidia_*.dist-info bin/cuda/version # The rest is that of make test-cuda.
   if python3 -m pip install -q --disable-pip-version-check --no-deps --only-binary :all: --target bin/cuda "${WHEELS[@]}"; then
     echo "${WHEELS[*]}" >bin/cuda/version
   else
