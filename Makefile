@@ -129,8 +129,7 @@ storm-real: setup-tests ## inject 100 faults into three servers and a replicated
 	@GPUPOOL_STORM_FAULTS=100 go test -count 1 -timeout 60m -v -run '^TestRealStorm$$' ./test/e2e/recovery
 
 .PHONY: lint
-lint: setup ## go vet, golangci-lint, ruff, mypy, eslint, and the architecture tests
-	@go vet ./... ./testdata/nvml
+lint: setup ## golangci-lint (with go vet), ruff, mypy, eslint, and the architecture tests
 	@$(TOOL) golangci-lint run --allow-parallel-runners ./... ./testdata/nvml
 	@./scripts/lint-scripts.sh
 	@go test -timeout 60m ./internal/archtest # CI runs this at the lowest priority
@@ -163,3 +162,10 @@ setup-lightning: setup
 	@./scripts/setup-launchers.sh
 setup-long: setup-tests
 	@./scripts/setup-nvidia.sh && ./scripts/setup-loadgen.sh && ./scripts/setup-sdks.sh && ./scripts/setup-slurm.sh && ./scripts/setup-notebook.sh
+
+# Fills Go's build cache. CI runs it while the tests' tools are downloaded.
+.PHONY: precompile
+precompile: setup
+	@go build ./...
+	@$(TOOL) -n gotestsum >/dev/null
+	@$(TOOL) -n golangci-lint >/dev/null

@@ -3,15 +3,17 @@
 # short run.
 #
 # A name is left out if a test or subtest of that name was skipped or failed in any package (-skip goes by name), or if
-# it may do more without -short. That is assumed of a whole package if one of its tests uses testing.Short or a
-# conformance suite. In the slow end-to-end packages it is assumed only of that file.
+# it may do more without -short. That is assumed of a test that uses testing.Short or a conformance suite, and of a whole
+# package if one of its helpers does.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-scaled=$(grep -rlE --include='*_test.go' 'testing\.Short|(driver|runner|site)test\.' client cmd internal test |
-  while read -r file; do
-    case $file in
-    test/e2e/* | internal/server/web/* | internal/server/api/*) cat "$file" ;;
+export SCALES='testing[.]Short|(driver|runner|site)test[.]'
+scaled=$(grep -rlE --include='*_test.go' "$SCALES" client cmd internal test |
+  xargs awk '/^[a-z]/ { declaration = $0 } $0 ~ ENVIRON["SCALES"] { print FILENAME, declaration }' |
+  while read -r file declaration; do
+    case $declaration in
+    'func Test'*'(t *testing.T)'*) echo "$declaration" ;;
     *) cat "$(dirname "$file")"/*_test.go ;;
     esac
   done | sed -n 's/^func \(Test[A-Za-z0-9_]*\)(.*/\1/p')

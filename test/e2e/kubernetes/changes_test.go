@@ -104,7 +104,7 @@ func TestKubernetesFromRelease(t *testing.T) {
 	}
 	c := newBusyCluster(t, func(c *sourceCluster) {
 		tree := t.TempDir()
-		build := exec.CommandContext(c.ctx, "bash", "-ec", `git archive "$1" | tar -xC "$2"; cd "$2"; go build -buildvcs=false -o "$3" ./cmd/gpupool`,
+		build := exec.CommandContext(c.ctx, "bash", "-ec", `git archive "$1" | tar -xC "$2"; cd "$2"; go build -buildvcs=false -ldflags "-s -w" -o "$3" ./cmd/gpupool`,
 			"bash", release07, tree, filepath.Join(c.real.Scratch, "gpupool"))
 		build.Dir = hosttest.RepoRoot(t)
 		harness.Run(build).OK(t)

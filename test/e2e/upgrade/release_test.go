@@ -49,7 +49,7 @@ func buildRelease(t *testing.T, commit string) (tree, exe string) {
 	archive, exe := filepath.Join(tree, "source.tar"), filepath.Join(tree, "gpupool")
 	runIn(t, "../../..", "git", "archive", "-o", archive, commit)
 	runIn(t, tree, "tar", "-xf", archive)
-	runIn(t, tree, "go", "build", "-buildvcs=false", "-o", exe, "./cmd/gpupool")
+	runIn(t, tree, "go", "build", "-buildvcs=false", "-ldflags", "-s -w", "-o", exe, "./cmd/gpupool")
 	return tree, exe
 }
 
