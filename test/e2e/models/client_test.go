@@ -90,7 +90,12 @@ func (c openAIClient) chat(ctx context.Context, model, source string) error {
 
 // stream is chat with a streamed answer. It calls onToken, if set, for each token.
 func (c openAIClient) stream(ctx context.Context, model, source string, tokens int, onToken func()) error {
-	body, err := c.open(ctx, http.MethodPost, "/v1/chat/completions", chatRequest(model, tokens, true))
+	return c.streamRequest(ctx, chatRequest(model, tokens, true), source, tokens, onToken)
+}
+
+func (c openAIClient) streamRequest(ctx context.Context, request map[string]any, source string, tokens int, onToken func()) error {
+	model := request["model"]
+	body, err := c.open(ctx, http.MethodPost, "/v1/chat/completions", request)
 	if err != nil {
 		return fmt.Errorf("%s: %w", model, err)
 	}

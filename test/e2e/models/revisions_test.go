@@ -28,14 +28,16 @@ func TestFailingReplicaIsAvoidedAndReplaced(t *testing.T) {
 	s.waitFor("two replicas", func() bool {
 		return len(slices.DeleteFunc(s.model("m").Copies, func(c apitype.ModelCopy) bool { return c.State != "awake" })) == 2
 	})
-	harness.Must(t, os.WriteFile(fmt.Sprint(s.dir, "/errors.", s.events("ready", "m")[0].PID), nil, 0o600))
+	harness.Must(t, os.WriteFile(fmt.Sprint(s.dir, "/errors.", s.events("ready", "m")[1].PID), nil, 0o600))
 	var sent, answered atomic.Int64
 	s.waitFor("it is replaced", func() bool {
 		var clients sync.WaitGroup
 		for range 8 {
-			sent.Add(1)
+			// Equal requests would count as one conversation, which may stay on the healthy replica for ever.
+			request := chatRequest("m", 50, true)
+			request["messages"] = []map[string]string{{"role": "user", "content": fmt.Sprint("Hello ", sent.Add(1))}}
 			clients.Go(func() {
-				if s.api.stream(s.ctx, "m", "m", 50, nil) == nil {
+				if s.api.streamRequest(s.ctx, request, "m", 50, nil) == nil {
 					answered.Add(1)
 				}
 			})
