@@ -69,7 +69,7 @@ func checkEngineContract(h *gpuHost, base, tuned string) {
 	can := vllm.Inspect(ctx, client, command)
 	unittest.Equal(t, "abilities", can, engine.Abilities{
 		Version: "0.36.0", Models: []string{base},
-		CanSleep: true, CanSleepMidRequest: true, CanReloadWeights: true, CanRestOnDisk: true, CopiesOnce: true,
+		CanSleep: true, CanSleepMidRequest: true, CanReloadWeights: true, CanRestOnDisk: true, CanTryLoader: true, CopiesOnce: true,
 	})
 	answer := func(words int, onToken func()) string {
 		t.Helper()
