@@ -3,6 +3,7 @@ package openai
 import (
 	"crypto/tls"
 	"net"
+	"syscall"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -13,8 +14,8 @@ func acceptDelay(c net.Conn) (delay time.Duration) {
 	if secure, ok := c.(*tls.Conn); ok {
 		c = secure.NetConn()
 	}
-	if tcp, ok := c.(*net.TCPConn); ok {
-		raw, _ := tcp.SyscallConn() // It fails only for a zero TCPConn.
+	if socket, ok := c.(syscall.Conn); ok {
+		raw, _ := socket.SyscallConn() // It fails only for a zero value.
 		_ = raw.Control(func(fd uintptr) {
 			if info, err := unix.GetsockoptTCPInfo(int(fd), unix.IPPROTO_TCP, unix.TCP_INFO); err == nil {
 				delay = time.Duration(info.Last_data_recv) * time.Millisecond

@@ -4,6 +4,7 @@ import (
 	"crypto/tls"
 	"net"
 	"syscall"
+	"unsafe"
 
 	"golang.org/x/sys/unix"
 )
@@ -24,8 +25,10 @@ func writableBytes(c net.Conn) (n int) {
 		return 0
 	}
 	_ = raw.Control(func(fd uintptr) { // It fails if the connection is closed.
-		fds := []unix.PollFd{{Fd: int32(fd), Events: unix.POLLOUT}}
-		if _, err := unix.Poll(fds, 0); err == nil && fds[0].Revents == unix.POLLOUT {
+		// unix.Poll would wake the runtime's monitor thread: see package rawtcp.
+		poll, noWait := unix.PollFd{Fd: int32(fd), Events: unix.POLLOUT}, unix.Timespec{}
+		_, _, errno := syscall.RawSyscall6(unix.SYS_PPOLL, uintptr(unsafe.Pointer(&poll)), 1, uintptr(unsafe.Pointer(&noWait)), 0, 0, 0) //nolint:gosec // The kernel takes raw pointers.
+		if errno == 0 && poll.Revents == unix.POLLOUT {
 			n = 4 << 10
 		}
 	})

@@ -22,6 +22,7 @@ import (
 	"github.com/gpupool/gpupool/internal/server/config"
 	"github.com/gpupool/gpupool/internal/server/datadir"
 	"github.com/gpupool/gpupool/internal/server/endhook"
+	"github.com/gpupool/gpupool/internal/site/rawtcp"
 )
 
 // Access holds the server's authenticators, secret store and audit log.
@@ -201,6 +202,7 @@ func localURL(addr net.Addr) string {
 
 // Serve serves srv on l, with TLS if it is configured.
 func (a *Access) Serve(srv *http.Server, l net.Listener) error {
+	l = rawtcp.Listener{Listener: l}
 	if a.tls == nil {
 		return srv.Serve(l)
 	}

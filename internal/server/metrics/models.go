@@ -89,8 +89,11 @@ func (m *Metrics) RecordUsage(u openai.Usage) {
 		return
 	}
 	x.ttft.WithLabelValues(model).Observe(u.TTFT.Seconds())
-	for _, gap := range u.Gaps {
-		x.interToken.WithLabelValues(model).Observe(gap.Seconds())
+	if len(u.Gaps) > 0 {
+		interToken := x.interToken.WithLabelValues(model)
+		for _, gap := range u.Gaps {
+			interToken.Observe(gap.Seconds())
+		}
 	}
 	x.sloSeconds.WithLabelValues(model, "kept").Add(u.OnTime.Seconds())
 	x.sloSeconds.WithLabelValues(model, "missed").Add(u.Late.Seconds())

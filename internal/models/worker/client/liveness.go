@@ -6,6 +6,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/gpupool/gpupool/internal/site/rawtcp"
 )
 
 // A node that loses power or its network closes no connection, and TCP takes minutes to give up. So a worker on another
@@ -100,7 +102,7 @@ func (c *Conn) dialWatched(ctx context.Context, port int) (net.Conn, error) {
 		stop()
 		c.open.Add(-1)
 	})
-	return &watchedConn{Conn: conn, heard: &c.heard, forget: forget}, nil
+	return &watchedConn{Conn: rawtcp.Wrap(conn), heard: &c.heard, forget: forget}, nil
 }
 
 type watchedConn struct {
