@@ -65,11 +65,7 @@ func findText(data []byte) (start, end int) {
 			continue
 		}
 		start = at + len(field)
-		for end = start; data[end] != '"'; end++ {
-			if data[end] == '\\' {
-				end++
-			}
-		}
+		end = closingQuote(data, start)
 		if start < end {
 			break
 		}

@@ -7,6 +7,7 @@ import (
 	"io"
 	"iter"
 	"maps"
+	"net"
 	"slices"
 	"strings"
 
@@ -122,6 +123,34 @@ func (o object) encode() []byte {
 	return out.Bytes()
 }
 
+// payload is the same as encode, but refers to large values instead of copying them.
+func (o object) payload() payload {
+	var p parts
+	o.writeTo(&p)
+	if len(p.done) == 0 { // net/http sends a bytes.Reader in one packet with the header.
+		return payloadOf(p.small)
+	}
+	return payload{size: p.size, open: func() io.Reader { return new(slices.Concat(p.done, net.Buffers{p.small})) }}
+}
+
+// parts collects the output of writeTo. Unlike other writers it keeps large slices, which must not change afterwards.
+type parts struct {
+	done  net.Buffers
+	small []byte // copies of what was written since the last large slice
+	size  int64
+}
+
+func (p *parts) Write(b []byte) (int, error) {
+	const large = 16 << 10
+	if len(b) < large {
+		p.small = append(p.small, b...)
+	} else {
+		p.done, p.small = append(p.done, p.small, b), nil
+	}
+	p.size += int64(len(b))
+	return len(b), nil
+}
+
 // writeTo writes the same as encode to w. It ignores write errors, so w must remember them, as bufio.Writer does.
 func (o object) writeTo(w io.Writer) {
 	unwritten := maps.Clone(o.fields)
@@ -134,7 +163,7 @@ func (o object) writeTo(w io.Writer) {
 			prefix, _ = jsontext.AppendQuote(prefix, name) // Invalid UTF-8 is replaced.
 			_, _ = w.Write(append(prefix, ':'))
 			_, _ = w.Write(unwritten[name])
-			prefix = append(prefix[:0], ',')
+			prefix = []byte(",") // It is not reused: see parts.
 			delete(unwritten, name)
 		}
 	}

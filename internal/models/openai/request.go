@@ -269,17 +269,15 @@ func writeOpening(w io.Writer, messages []byte) {
 		_, _ = w.Write(messages) // w is a hash, which cannot fail.
 		return
 	}
-	for raw := range elements(messages) {
-		message, _ := parseObject(raw) // The engine rejects what is not a message.
-		content := message.fields["content"]
+	for message := range skimElements(messages) {
+		content := skimField(message, `"content"`)
 		if bytes.HasPrefix(content, []byte(`"`)) {
 			_, _ = w.Write(content)
 		}
-		for raw := range elements(content) {
-			part, _ := parseObject(raw)
-			_, _ = w.Write(part.fields["text"])
+		for part := range skimElements(content) {
+			_, _ = w.Write(skimField(part, `"text"`))
 		}
-		if message.text("role") == "user" {
+		if string(skimField(message, `"role"`)) == `"user"` {
 			return
 		}
 	}

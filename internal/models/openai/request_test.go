@@ -2,6 +2,7 @@ package openai
 
 import (
 	"encoding/json"
+	"io"
 	"reflect"
 	"strings"
 	"testing"
@@ -52,6 +53,19 @@ func FuzzObject(f *testing.F) {
 			t.Fatalf("got %s", o.encode())
 		}
 	})
+}
+
+func TestPayloadCanBeSentTwice(t *testing.T) {
+	long := strings.Repeat("x", 20<<10)
+	for _, body := range []string{`{}`, `{"a":1}`, `{"a":"` + long + `"}`, `{"` + long + `":1,"b":"` + long + `","c":2}`} {
+		o, _ := parseObject([]byte(body))
+		p := o.payload()
+		for range 2 {
+			if got, _ := io.ReadAll(p.open()); string(got) != body || p.size != int64(len(body)) {
+				t.Errorf("%.20s: got %d other bytes, announced as %d", body, len(got), p.size)
+			}
+		}
+	}
 }
 
 func TestPromptTokens(t *testing.T) {

@@ -104,7 +104,7 @@ func (x *exchange) rewrite(e endpoint.Engine, list *listing) (payload, error) {
 		if q.spool != nil { // The rest of a large body is on disk.
 			return q.spool.joined(body.encode()), nil
 		}
-		return payloadOf(body.encode()), nil
+		return body.payload(), nil
 	}
 
 	// The body is not a JSON object. The most that can be rewritten is the model field of a multipart form. That is

@@ -17,6 +17,7 @@ type Port struct {
 	Listener
 	pid        int
 	descriptor string // its path in /proc
+	ownNetwork bool   // it is in this process's network namespace, which a socket never leaves
 }
 
 // FindPort returns the socket with which one of the processes listens on a TCP port.
@@ -32,7 +33,8 @@ func FindPort(pids []int, port int) (*Port, error) {
 		}
 		for _, pid := range pids {
 			for _, fd := range readDirNames(Path(pid, "fd")) {
-				if p := (&Port{l, pid, Path(pid, "fd/"+fd)}); p.Held() {
+				if p := (&Port{Listener: l, pid: pid, descriptor: Path(pid, "fd/"+fd)}); p.Held() {
+					p.ownNetwork = NetNamespace(pid) == NetNamespace(os.Getpid())
 					return p, nil
 				}
 			}
@@ -53,11 +55,17 @@ func (p *Port) Held() bool {
 
 // Dial connects to the socket, and never returns a connection to another that has taken its port.
 func (p *Port) Dial(ctx context.Context) (conn *net.TCPConn, err error) {
-	err = InNetwork(p.pid, "its container has a network of its own, which only a server that is root can enter", func() error {
-		c, err := (&net.Dialer{Timeout: 5 * time.Second}).DialContext(ctx, "tcp", net.JoinHostPort(p.IP.String(), strconv.Itoa(p.Port)))
+	dial := func() error {
+		dialer := net.Dialer{Timeout: 5 * time.Second, KeepAlive: -1} // A peer on this host cannot vanish unnoticed.
+		c, err := dialer.DialContext(ctx, "tcp", net.JoinHostPort(p.IP.String(), strconv.Itoa(p.Port)))
 		conn, _ = c.(*net.TCPConn)
 		return err
-	})
+	}
+	if p.ownNetwork {
+		err = dial()
+	} else {
+		err = InNetwork(p.pid, "its container has a network of its own, which only a server that is root can enter", dial)
+	}
 	if err == nil && !p.Held() { // A check before the connection would leave a gap.
 		_ = conn.Close()
 		return nil, fmt.Errorf("it no longer listens on port %d", p.Port)
