@@ -64,7 +64,7 @@ func TestPictures(t *testing.T) {
 		width, height     int64
 		waitFor, scrollTo string // selectors
 	}{
-		{"timeline", "/models", "light", 1280, 960, ".swaplane", "body"},
+		{"timeline", "/models", "light", 1280, 760, ".swaplane", ".swaps"},
 		{"narrow", "/models", "light", 390, 1800, ".swaplane", "body"},
 		{"dark", "/models", "dark", 1280, 2400, ".swaplane", "body"},
 		{"requests", "/models", "light", 1280, 420, ".swaplane", ".requests"},
