@@ -209,6 +209,22 @@ func TestRunningSweepDoesNotReserveEarly(t *testing.T) {
 	}
 }
 
+func TestOnlyAStarvingGangKeepsItsReservation(t *testing.T) {
+	for _, members := range []int{1, 2} {
+		l := newFloorLab(t, 4, work.Floor{})
+		l.job(3, work.Spec{MaxRuntime: 100 * time.Hour})
+		owner := l.job(2/members, work.Spec{Request: work.Request{Members: members}})
+		l.job(2/members, work.Spec{Request: work.Request{Members: members}})
+		l.pass(l.now.Add(starvingAfter + time.Hour))
+		if owner.Reservation() == nil {
+			t.Fatalf("a task of %d members has no reservation", members)
+		}
+		if waits := l.job(1, work.Spec{Tenant: "b"}).IsQueued(); waits != (members > 1) {
+			t.Errorf("behind a task of %d members, a newcomer waits: %v", members, waits)
+		}
+	}
+}
+
 func TestOnlyThePodsOfJobsAreASweep(t *testing.T) {
 	for name, want := range map[string]bool{"Job/x": true, "PyTorchJob/x": true, "Deployment/x": false, "StatefulSet/x": false, "Pod/x": false} {
 		l := newFloorLab(t, 2, work.Floor{})

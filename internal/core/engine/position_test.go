@@ -173,6 +173,20 @@ func TestShortJobBackfillsWhileWideJobAwaitsModels(t *testing.T) {
 	l.expect(work.Queued, l.job(1, work.Spec{Tenant: "b", MaxRuntime: time.Minute}))
 }
 
+func TestWrongPredictionBackfillsOnlyOnce(t *testing.T) {
+	l := newFloorLab(t, 2, work.Floor{})
+	l.job(1, work.Spec{MaxRuntime: 50 * time.Minute})
+	wide := l.job(2, work.Spec{})
+	long := l.job(1, work.Spec{Tenant: "b", Estimate: 5 * time.Minute})
+	l.expect(work.StateRunning, long)
+	l.pass(l.now.Add(2 * time.Hour))
+	l.expect(work.StateRunning, wide)
+	next := &Reservation{Task: wide.ID, At: l.now.Add(time.Hour)}
+	if last := l.e.predictor.lastBackfillStart(long, next, next.At); last != 0 {
+		t.Errorf("after it has overstayed one reservation, it may backfill the next for %s", last.Sub(l.now))
+	}
+}
+
 func TestReservationIsShownFirst(t *testing.T) {
 	l := newFloorLab(t, 4, work.Floor{})
 	running := l.job(2, work.Spec{Tenant: "b", MaxRuntime: 2 * time.Hour})
