@@ -4001,7 +4001,7 @@ components:
           type: integer
         forecast:
           $ref: "#/components/schemas/Forecast"
-          description: Run time predicted at submission; absent without data
+          description: Run time predicted at submission or for a new time limit; absent without data
         gang:
           description: Gang size; absent for a single member
           format: int64

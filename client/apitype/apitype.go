@@ -248,7 +248,7 @@ type Task struct {
 	Estimate   string     `json:"estimate,omitempty" doc:"Run time estimate given by the user"`
 	Checkpoint string     `json:"checkpoint_every,omitempty"`
 	Deadline   *time.Time `json:"deadline,omitempty"`
-	Forecast   *Forecast  `json:"forecast,omitempty" doc:"Run time predicted at submission; absent without data"`
+	Forecast   *Forecast  `json:"forecast,omitempty" doc:"Run time predicted at submission or for a new time limit; absent without data"`
 
 	WaitsUntil        *time.Time `json:"waits_until,omitempty" doc:"When it expires if it stays queued behind other tenants; absent while its TTL is paused"`
 	RunsUntil         *time.Time `json:"runs_until,omitempty" doc:"When it reaches its time limit"`

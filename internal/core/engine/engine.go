@@ -174,6 +174,7 @@ func New(cfg Config) *Engine {
 		step:      st,
 		bookings:  e.bookings,
 		pools:     e.pools,
+		predictor: e.predictor,
 		taskStore: e.taskStore,
 		placer:    e.placer,
 		lifecycle: e.lifecycle,

@@ -234,6 +234,8 @@ type (
 		Pool               string        `json:"pool,omitempty"`             // its new pool, if its own was removed
 		Request            *work.Request `json:"request,omitempty"`          // nil = as it was
 		Begin              *work.Time    `json:"begin,omitempty"`            // nil = as it was
+
+		Prediction *forecast.Forecast `json:"said,omitempty"` // its run time under a new time limit; nil = as it was
 	}
 	// TerminalAttached states whether a task's terminal is attached.
 	TerminalAttached struct {

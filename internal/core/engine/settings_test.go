@@ -87,9 +87,7 @@ func TestChangedTaskIsLikeSubmitted(t *testing.T) {
 				}
 				continue
 			}
-			// A queued task keeps the run time that was predicted from its first limit, which can change its position.
-			exempt := name == "MaxRuntime none" && (seed == 1 || seed == 11 || seed == 15)
-			if want, _ := labWithSetting(seed, running, setting, false); err != nil || changed != want && !exempt {
+			if want, _ := labWithSetting(seed, running, setting, false); err != nil || changed != want {
 				t.Errorf("%s, seed %d: %v\nchanged:   %s\nsubmitted: %s", name, seed, err, changed, want)
 			}
 		}

@@ -29,7 +29,7 @@ type Task struct {
 	Ended               work.Time         `json:"ended,omitempty"`
 	AllocFailures       int               `json:"failures,omitempty"` // consecutive failed allocations
 	PreemptionCount     int               `json:"preempted,omitempty"`
-	Prediction          forecast.Forecast `json:"said"`              // the run time predicted at submission
+	Prediction          forecast.Forecast `json:"said"`              // the run time predicted at submission, or for its latest time limit
 	PriorRunTime        time.Duration     `json:"ran,omitempty"`     // run time in earlier attempts, and in this one before it was last parked
 	SavedRunTime        time.Duration     `json:"saved,omitempty"`   // the part of PriorRunTime that checkpoints preserved
 	CheckpointedAt      work.Time         `json:"checked,omitempty"` // its last reported checkpoint

@@ -21,6 +21,7 @@ type taskControl struct {
 	pools     *poolStore
 	taskStore *taskStore
 	placer    *placer
+	predictor *predictor
 	lifecycle *lifecycle
 
 	retainedForArrays int // ended tasks beyond Config.KeepEnded whose arrays cannot be dropped yet; not stored
@@ -119,6 +120,9 @@ func (tc *taskControl) amend(t *Task, ev ChangeSpec) error {
 	}
 	if err := tc.validateChange(t, &amendment, ev.Operator); err != nil {
 		return err
+	}
+	if amendment.MaxRuntime != original.MaxRuntime { // The limit caps the prediction, which orders the queue.
+		amendment.Prediction = new(tc.predictor.forecast.Predict(forecastJob(amendment.ApplyTo(t.Spec), t.Prediction.Command)))
 	}
 	amendment.By = ev.By
 	tc.emit(amendment)

@@ -20,6 +20,7 @@ func (ts *taskStore) applyChanged(f SpecChanged) {
 	}
 
 	t.Spec = f.ApplyTo(t.Spec)
+	t.Prediction = *cmp.Or(f.Prediction, &t.Prediction)
 	t.expectedEnd = 0 // Drop the cached prediction.
 	t.Amended = f.Amended
 	t.PriorityGranted = f.PriorityGranted

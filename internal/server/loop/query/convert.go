@@ -262,7 +262,7 @@ func formatDuration(d time.Duration) string {
 	return work.FormatSeconds(d)
 }
 
-// forecastOf returns the run time that was predicted at a task's submission, or nil if there was no data to base it on.
+// forecastOf returns the run time that is predicted for a task, or nil if there was no data to base it on.
 func forecastOf(t *engine.Task) *apitype.Forecast {
 	f := t.Prediction
 	if !f.HasEvidence() {
