@@ -65,7 +65,7 @@ func (c ClusterConfig) times(m *Model) cost.Times {
 	t.Wake = t.Sleep
 	t.FirstSleep = max(t.FirstSleep, t.Sleep)
 	if c.CopyOnce {
-		t.Sleep = m.Memory.CopyOnceSleep(t.Sleep)
+		t.Sleep, t.Wake = m.Memory.CopyOnceSleep(t.Sleep), m.Memory.CopyOnceWake(t.Wake)
 	}
 	return t
 }

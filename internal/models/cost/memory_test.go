@@ -101,3 +101,8 @@ func TestCopyOnceSleep(t *testing.T) {
 		unittest.Equal(t, "milliseconds instead of "+stock.String(), m.CopyOnceSleep(stock).Milliseconds(), want)
 	}
 }
+
+func TestCopyOnceWakeChecksEachGPUsWeights(t *testing.T) {
+	m := Model{WeightsMiB: 40 << 10, Devices: 2}
+	unittest.Equal(t, "wake", m.CopyOnceWake(time.Second), 1020*time.Millisecond)
+}

@@ -78,11 +78,16 @@ const (
 )
 
 // CopyOnceSleep estimates a repeated sleep that copies only what has changed, from the time of one that copies
-// everything. Wakes, and the first sleep after a start or a reload, take as long as they otherwise do.
+// everything. The first sleep after a start or a reload takes as long as it otherwise does.
 func (m Model) CopyOnceSleep(stock time.Duration) time.Duration {
 	weightsMiB := max(cmp.Or(m.WeightsMiB, referenceMiB)/m.devices(), 1)
 	copying := int64(stock) * (copyOnceMiB + m.AdaptersMiB/m.devices()) / weightsMiB
 	return min(stock, copyOnceCPU+time.Duration(copying+int64(checksumPerGiB+unmapPerGiB)*weightsMiB>>10))
+}
+
+// CopyOnceWake adds the check of the weights to the time of a stock wake.
+func (m Model) CopyOnceWake(stock time.Duration) time.Duration {
+	return stock + m.ReadTime(checksumPerGiB)/time.Duration(m.devices())
 }
 
 // ReadTime is the time to read all the model's weights from one disk.
