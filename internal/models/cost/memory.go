@@ -304,6 +304,9 @@ func (m Model) Tokens(kvMiB int64) int {
 	return int(kvMiB << 20 * m.devices() / m.KVBytesPerToken)
 }
 
+// HasFastLoader reports whether the engine reads its weights as fast as the disk delivers them.
+func (m *Model) HasFastLoader() bool { return m.LoaderHostMiB > 0 }
+
 // ProcessMiB is the host memory of an engine that has not slept yet.
 func (m Model) ProcessMiB() int64 {
 	if m.Python {

@@ -20,7 +20,15 @@ func (e *engine) readsDisk() bool { return e.onDisk() && e.Desired() == Awake }
 
 // diskWakeTime is how long a wake from disk is expected to take, by the reloads that its host has made.
 func (e *engine) diskWakeTime() time.Duration {
-	return e.model.Memory.ReadTime(cmp.Or(e.worker.hostMemory.machine.reloadPerGiB, cost.ReloadPerGiB))
+	return e.model.Memory.ReadTime(cmp.Or(*e.reloadPerGiB(), cost.ReloadPerGiB))
+}
+
+// reloadPerGiB points to what the engine's host has measured for its loader.
+func (e *engine) reloadPerGiB() *time.Duration {
+	if e.model.Memory.HasFastLoader() {
+		return &e.worker.hostMemory.machine.fastReloadPerGiB
+	}
+	return &e.worker.hostMemory.machine.reloadPerGiB
 }
 
 // mayRestOnDisk reports whether the engine can sleep without a copy, and would then wake sooner than it starts.
@@ -59,7 +67,7 @@ func (h *hostMemoryLedger) dispensableCopiesMiB() (sum int64) {
 
 // copyValue is the waiting that each MiB of a copy saves. A wait beyond the TTFT limit counts several times.
 func (e *engine) copyValue(now work.Time) float64 {
-	value := e.model.Popularity(now)
+	value := e.model.Popularity(now) * cmp.Or(*e.reloadPerGiB(), cost.ReloadPerGiB).Seconds()
 	if e.reloadsLate() {
 		value *= lateReloadWeight
 	}
@@ -82,6 +90,7 @@ func (s *workerSet) allotCopies(now work.Time, models []*model) {
 		h := w.hostMemory
 		if now > h.machine.reloadedAt.Add(slowDiskMemory) { // The disk may only have been busy.
 			h.machine.reloadPerGiB = min(h.machine.reloadPerGiB, cost.ReloadPerGiB)
+			h.machine.fastReloadPerGiB = min(h.machine.fastReloadPerGiB, cost.ReloadPerGiB)
 		}
 		if h.sharesMachine() {
 			h = h.machine
@@ -98,6 +107,11 @@ func (s *workerSet) allotCopies(now work.Time, models []*model) {
 			e.deniedCopy = spare < 0 && e.mayRestOnDisk()
 			if e.deniedCopy {
 				spare += e.sleepHostMiB() - e.startHostMiB()
+			}
+		}
+		for _, e := range slices.Backward(engines) { // Denying a large copy may have left room for small ones.
+			if mib := e.sleepHostMiB() - e.startHostMiB(); e.deniedCopy && mib <= spare {
+				e.deniedCopy, spare = false, spare-mib
 			}
 		}
 	}

@@ -1,10 +1,12 @@
 package schedule
 
 import (
+	"math"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/gpupool/gpupool/internal/models/cost"
 	"github.com/gpupool/gpupool/internal/site/unittest"
 )
 
@@ -13,7 +15,7 @@ func TestCopyIsWorthMoreIfItExistsOrTheDiskIsSlow(t *testing.T) {
 	e := w.s.engine(1, "a")
 	plain, machine := e.copyValue(w.now), e.worker.hostMemory.machine
 	machine.reloadPerGiB, machine.reloadedAt = time.Minute, w.now
-	unittest.Equal(t, "a slow disk", e.copyValue(w.now), plain*lateReloadWeight)
+	unittest.Equal(t, "a slow disk", math.Round(e.copyValue(w.now)/plain), math.Round(lateReloadWeight*60/cost.ReloadPerGiB.Seconds()))
 	unittest.Equal(t, "reported reload", w.s.Ledgers()[0].Engines[0].Times.Reload, e.diskWakeTime())
 	w.s.allotCopies(w.now.Add(2*slowDiskMemory), w.s.sortedModels)
 	unittest.Equal(t, "one that was slow hours ago", e.copyValue(w.now), plain)
@@ -38,4 +40,20 @@ func TestSleepBooksItsCopyAndADiscardFreesIt(t *testing.T) {
 	w.step(SleepModel{Model: "a", ToDisk: true})
 	w.s.Step(w.now, EngineObserved{Worker: 1, EngineName: "a", State: Asleep, OnDisk: true, Abilities: e.Abilities})
 	unittest.Equal(t, "booked without a measurement", e.host.MiB(), e.startHostMiB())
+}
+
+func TestSmallCopyTakesWhatALargeOneCannotUse(t *testing.T) {
+	w := playing(t, "large sleeps disk ram=60; small sleeps disk start=1m", "worker 1 ram=40 awake=large; ask large 1 2 3; over 1 2 3; ask small 4 then=90s; over 4")
+	unittest.Equal(t, "denied", []bool{w.s.engine(1, "large").deniedCopy, w.s.engine(1, "small").deniedCopy}, []bool{true, false})
+}
+
+func TestFastLoaderSaysNothingOfTheDefaultOne(t *testing.T) {
+	w := playing(t, "fast sleeps disk=1s; plain sleeps disk", "worker 1 awake=fast asleep=plain")
+	fast, plain := w.s.engine(1, "fast"), w.s.engine(1, "plain")
+	fast.model.Memory.LoaderHostMiB = 128
+	guess := plain.diskWakeTime()
+	w.step(SleepModel{Model: "fast", ToDisk: true})
+	w.play(t, "wait for=5s; ask fast 1 then=5s")
+	unittest.Equal(t, "its own reloads are faster", fast.diskWakeTime() < guess, true)
+	unittest.Equal(t, "the other's", plain.diskWakeTime(), guess)
 }

@@ -20,8 +20,9 @@ type hostMemoryLedger struct {
 	workers     []*worker
 	machine     *hostMemoryLedger // the ledger of all workers on its machine; nil in that ledger itself
 
-	reloadPerGiB time.Duration // in the ledger of a machine, the moving average of its wakes from disk
-	reloadedAt   work.Time     // when the last of them ended
+	// In the ledger of a machine, these are the moving averages of its wakes from disk, by loader.
+	reloadPerGiB, fastReloadPerGiB time.Duration
+	reloadedAt                     work.Time // when the last of them ended
 }
 
 // sharesMachine reports whether workers with other limits use the same machine. Pods' limits may add up to more than it

@@ -67,7 +67,7 @@ func (s *Scheduler) completeChange(e *engine, ev EngineObserved) {
 		updateAverage(&m.times.Reload, ev.Took)
 	case e.readsDisk():
 		machine := e.worker.hostMemory.machine
-		updateAverage(&machine.reloadPerGiB, min(ev.Took, s.now.Sub(machine.reloadedAt))<<10/time.Duration(max(m.Memory.WeightsMiB, 1))) // It may have queued behind the last.
+		updateAverage(e.reloadPerGiB(), min(ev.Took, s.now.Sub(machine.reloadedAt))<<10/time.Duration(max(m.Memory.WeightsMiB, 1))) // It may have queued behind the last.
 		machine.reloadedAt = s.now
 	case e.onDisk():
 	case ev.State == Awake:
