@@ -14,6 +14,7 @@ const (
 	teamNote = "team: fixed GPUs and default flags (team-replicas has --copies 4), for 90 minutes from a cold start, " +
 		"of which the last 60 count. office: two days of assumed chat on one server, from the first request; " +
 		"office-forty-fast assumes reloads at 6 GB/s, and office-even-480 is one-server-even with 480 GiB. " +
+		"Those that end in fast-disk have a disk of 6 GB/s, and in fast-loader their models of one GPU also reload at that rate. " +
 		"cluster: pods that cannot measure GPU memory, from minute 30 (market) or 15 (production). " +
 		"autoscaled and daily: the Helm chart's default policy, under which unneeded GPUs go back; slow nodes take five minutes to join. " +
 		"autoscaled-trace follows the rates and bursts of ServeGen's clients (Apache-2.0), and its seed chooses the day. " +

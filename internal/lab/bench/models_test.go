@@ -118,7 +118,7 @@ func TestTeams(t *testing.T) {
 func TestOffices(t *testing.T) {
 	hosttest.Long(t)
 	for _, x := range serving.Scenarios() {
-		if !strings.HasPrefix(x.Name, "office") || x.Target > 0 {
+		if !strings.HasPrefix(x.Name, "office") || strings.Contains(x.Name, "-fast-") || x.Target > 0 {
 			continue
 		}
 		traffic, costs, err := x.Generate(1)

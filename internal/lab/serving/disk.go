@@ -28,7 +28,10 @@ type diskRead struct {
 func (cl *cluster) readWeights(e *simEngine, total func(loaded time.Duration) time.Duration) time.Duration {
 	loaderPerGiB := cmp.Or(cl.costs.ReloadPerGiB, cost.ReloadPerGiB)
 	diskPerGiB := cmp.Or(cl.costs.DiskPerGiB, loaderPerGiB)
-	if e.Started() && e.spec.Decode.perRequest == expertsPerRequest {
+	switch {
+	case e.Started() && e.spec.Memory.HasFastLoader(): // A start gains little, since most of it is not reading.
+		loaderPerGiB = diskPerGiB
+	case e.Started() && e.spec.Decode.perRequest == expertsPerRequest:
 		loaderPerGiB = max(loaderPerGiB, expertsPerGiB)
 	}
 	queue := slices.DeleteFunc(cl.diskReads[e.worker.Host], func(r diskRead) bool { return r.end <= cl.now })

@@ -30,16 +30,39 @@ type office struct {
 func officeScenarios() []Scenario {
 	forty := strings.Repeat("7b 7b 9b 7b 14b 7b 7b 9b 7b 12b ", 4)
 	type days = workload.OfficeDays
-	return []Scenario{
+	all := []Scenario{
 		office{"H100-80GB", 4, 240, 16384, forty, days{Requests: 4000}, 0}.scenario("office-forty", 0.95),
 		office{"H100-80GB", 3, 240, 16384, forty, days{Requests: 4000}, 170 * time.Millisecond}.scenario("office-forty-fast", 0.99),
 		office{"H100-80GB", 2, 240, 16384, "8b 14b oss20 7b 4b", days{Requests: 200}, 0}.scenario("office-all-fit", 0.99),
 		office{"RTX-4090", 2, 116, 8192, "8b8 14b4 oss20 7b 4b 8b4 9b8 3b", days{Requests: 2000}, 0}.scenario("office-two-4090", 0.99),
 		office{"RTX-4090", 1, 56, 8192, "8b8 14b4 oss20 7b 4b 8b4", days{Requests: 200, OneUser: true}, 0}.scenario("office-one-4090", 0.91),
+	}
+	for _, s := range []Scenario{
 		office{"RTX-PRO-6000-Blackwell", 3, 240, 32768, "oss120 27b 7b 26a4b next8/2 12b 8b 14b 27b/2 3b ocr", days{Requests: 10000}, 0}.
 			scenario("office-short-of-ram", 0),
 		{"office-even-480", 0, 8, 0, evenLoad(40, 3*time.Hour, ClusterConfig{HostMiB: 480 << 10})},
+	} {
+		all = append(all, s, s.onFastDisk("-fast-disk", engine.DefaultLoader), s.onFastDisk("-fast-loader", engine.InstantTensor))
 	}
+	return all
+}
+
+// onFastDisk gives a scenario a disk of 6 GB/s, and a loader for its models of one GPU. Wider ones keep the default.
+func (s Scenario) onFastDisk(suffix, loaderName string) Scenario {
+	const largestTensorMiB = 1187 // Qwen3-8B's embeddings stand for those of every model.
+	generate, loader := s.Generate, engine.FindFastLoader(loaderName, nil)
+	s.Name += suffix
+	s.Generate = func(seed uint64) (*Traffic, ClusterConfig, error) {
+		t, c, err := generate(seed)
+		c.DiskPerGiB = 179 * time.Millisecond
+		for i := range t.Models {
+			if m := &t.Models[i]; m.devices() == 1 {
+				m.Memory.LoaderGPUMiB, m.Memory.LoaderHostMiB = loader.GPUMiB(modelfile.Info{LargestTensorMiB: largestTensorMiB}), loader.HostMiB
+			}
+		}
+		return t, c, err
+	}
+	return s
 }
 
 func (o office) scenario(name string, target float64) Scenario {
