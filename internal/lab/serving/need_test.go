@@ -34,7 +34,7 @@ func (p *pool) runWithNeed() (Score, int) {
 func TestCountIsTrue(t *testing.T) {
 	t.Parallel()
 	hosttest.Long(t)
-	const tuned, unseen = 18, 15 // The aim is 19 and 16. Most wrong counts are too high.
+	const tuned, unseen = 19, 16
 	wanted := map[uint64]int{0: tuned, 700: unseen}
 	if first, err := strconv.ParseUint(os.Getenv("GPUPOOL_SEED"), 10, 64); err == nil {
 		wanted = map[uint64]int{first: unseen}

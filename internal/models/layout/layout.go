@@ -53,6 +53,9 @@ type Input struct {
 	HostGPUs   float64
 	Autoscaled bool // every GPU that is held costs money, so none is spare
 
+	// MeanOnly applies the goals to all requests together, and not to each kind of model too.
+	MeanOnly bool
+
 	// Correction is the ratio of measured to predicted misses so far; 0 means 1.
 	Correction float64
 	// SharingMisses is the share of requests that each busy neighbour was measured to make late, beyond that correction.
@@ -75,15 +78,13 @@ type Layout struct {
 	Fits    bool    // every model and every minimum replica has a place
 	Misses  float64 // that more GPUs would prevent; it exceeds 1 under heavy overload
 
-	WorstKindExcess float64 // the part of Misses by which the worst kind of model exceeds the mean; see kind
-
 	Contention float64 // the misses among warm engines, to which Input.Correction applies, before that correction
 	Sharing    float64 // the mean number of busy neighbours that a request meets
 	slowdown   float64 // waits within the SLOs, which only spare GPUs are used to prevent
 }
 
-// Good is the predicted share of good requests.
-func (l Layout) Good() float64 { return max(1-l.Misses+l.WorstKindExcess, 0) }
+// Good is the predicted share of good requests, if the layout was made with Input.MeanOnly.
+func (l Layout) Good() float64 { return max(1-l.Misses, 0) }
 
 // Suffices reports whether the layout keeps the SLOs.
 func (l Layout) Suffices() bool { return l.Fits && l.Misses <= neededMisses }

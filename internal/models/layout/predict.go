@@ -145,8 +145,9 @@ func (p *planner) predict(workers Workers) Layout {
 			l.Misses += 2 * neededMisses * float64(p.replicas[i]-len(engines))
 		}
 	}
-	l.WorstKindExcess = max(kindWeight*p.worstKindMisses()-l.Misses, 0)
-	l.Misses += l.WorstKindExcess
+	if !p.MeanOnly {
+		l.Misses += max(kindWeight*p.worstKindMisses()-l.Misses, 0)
+	}
 	return l
 }
 

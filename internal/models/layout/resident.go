@@ -7,6 +7,9 @@ func ResidentReplicas(m Model, present int) int {
 	if present > 0 {
 		threshold = demoteInFlight
 	}
+	if m.Parallel > 0 { // An engine with so few slots is full before it has that many requests.
+		threshold *= min(maxUtilisation*float64(m.Parallel)/promoteInFlight, 1)
+	}
 	if m.Saturated == 0 && m.newReplica(m.Rate).batch < threshold {
 		return 0
 	}

@@ -29,7 +29,15 @@ func TestQuietKindIsNotHiddenByABusyOne(t *testing.T) {
 	quiet := Model{Class: 1, Rate: 0.02, MaxReplicas: 1, Seconds: 2, TTFT: 10, Deadline: 30, Base: 0.9, Start: 60, Switch: 60}
 	in := Input{Models: []Model{busy, quiet, quiet, quiet}, Classes: []Class{{Width: 1, GPUs: 1}, {Width: 1, GPUs: 1}}}
 	crowded := Predict(in, Workers{1, 1})
-	unittest.Equal(t, "the mean is good", crowded.Good() > 0.99, true)
 	unittest.Equal(t, "it suffices", crowded.Suffices(), false)
 	unittest.Equal(t, "workers needed", Needed(in).Workers, Workers{1, 3})
+	in.MeanOnly = true
+	unittest.Equal(t, "the mean is good", Predict(in, Workers{1, 1}).Good() > 0.99, true)
+}
+
+func TestModelThatFillsItsFewSlotsIsResident(t *testing.T) {
+	m := Model{Rate: 0.9, MaxReplicas: 1, Seconds: 2, TTFT: 10, Deadline: 30}
+	unittest.Equal(t, "with room in its batch", ResidentReplicas(m, 0), 0)
+	m.Parallel = 2
+	unittest.Equal(t, "with two slots", ResidentReplicas(m, 0), 1)
 }

@@ -58,10 +58,11 @@ func (s *planner) NeededReplicas() map[string]int {
 
 func (s *planner) estimateNeed(p *pool) Need {
 	d := s.describe(p, func(m *model) bool { return s.isPlanned(m) && !m.Class.Request.NeedsNoGPU() })
+	d.MeanOnly = true // Users compare the count with their share of good requests. The workers and the floor follow each kind.
 	needed, held := s.neededLayout(p, d), layout.Predict(d.Input, d.present)
 	ended := p.ended.Recent(s.now)
 	if ended >= minMeasuredRequests {
-		held.Misses, held.WorstKindExcess = p.bad.Recent(s.now)/ended, 0
+		held.Misses = p.bad.Recent(s.now) / ended
 	}
 	if held.GPUs < needed.GPUs && held.Fits && (held.Misses <= needed.Misses || held.Suffices()) {
 		needed = held
@@ -101,7 +102,7 @@ func (s *planner) neededLayout(p *pool, d description) layout.Layout {
 	}
 	l := layout.Needed(shared)
 	if sharedRate < rate {
-		l.Misses, l.WorstKindExcess = l.Misses*sharedRate/rate, l.WorstKindExcess*sharedRate/rate
+		l.Misses *= sharedRate / rate
 	}
 	for class, n := range residents {
 		l.Workers[class] += n
