@@ -39,3 +39,16 @@ func TestWideWorkersSubstituteForNarrowOnesThatCannotBeHad(t *testing.T) {
 	present.Fits = true
 	unittest.Equal(t, "wide workers", p.withSubstitutes(Workers{5, 0}, present)[1], 1)
 }
+
+func TestScaleDownKeepsTheNarrowWorkersOfTheSmallestLayout(t *testing.T) {
+	in := many(24, chat(0.04))
+	in.Autoscaled, in.Classes = true, []Class{{Width: 1, GPUs: 1, RunsOn: []int{1}}, {Width: 4, GPUs: 4}}
+	for i := range 12 {
+		in.Models[i].Class, in.Models[i].Base, in.Models[i].Rate = 1, 0.5, 0.02
+	}
+	p := newPlanner(in, replicaHeadroom)
+	smallest := p.smallest(ampleMisses + p.tolerance()).Workers
+	unittest.Equal(t, "it has narrow workers", smallest[0] > 0, true)
+	spread := smallest.plus(1, 6)
+	unittest.Equal(t, "workers", Plan(in, spread, spread).Hold, smallest)
+}

@@ -43,7 +43,7 @@ func (p *planner) complete(w Workers) Workers {
 
 // smallest searches from no workers, so the present ones do not matter.
 func (p *planner) smallest(goal float64) Layout {
-	return p.trim(p.grow(p.predict(p.complete(make(Workers, len(p.Classes)))), goal, anyClass), goal)
+	return p.trim(p.grow(p.predict(p.complete(make(Workers, len(p.Classes)))), goal, anyClass), goal, make(Workers, len(p.Classes)))
 }
 
 // grow adds workers until a goal is met. If it cannot be, grow returns the last layout that was a clear gain.
@@ -73,13 +73,13 @@ func (p *planner) grow(l Layout, goal float64, onlyHelpful bool) Layout {
 	return l
 }
 
-// trim removes workers for as long as a goal is met, and those that make no difference.
-func (p *planner) trim(l Layout, goal float64) Layout {
+// trim removes workers for as long as a goal is met, and those that make no difference. No class falls below least.
+func (p *planner) trim(l Layout, goal float64, least Workers) Layout {
 	goal = max(goal, l.Misses)
 	for coarse := 1; ; {
 		next, leastLoss := l, math.Inf(1)
 		for c, n := range l.Workers {
-			if n == 0 {
+			if n <= least[c] {
 				continue
 			}
 			x := p.predict(l.Workers.plus(c, -1-coarse*n/stepDivisor))
@@ -100,11 +100,15 @@ func (p *planner) trim(l Layout, goal float64) Layout {
 
 // shrink gives back the workers that are not needed. It changes to other widths only if that saves many GPUs.
 func (p *planner) shrink(l Layout) Layout {
-	l = p.trim(l, ampleMisses+p.tolerance())
-	if len(p.Classes) > 1 && p.Autoscaled {
-		if x := p.smallest(ampleMisses + p.tolerance()); x.Fits && x.GPUs < l.GPUs*(1-clearGain) {
-			return x
-		}
+	goal := ampleMisses + p.tolerance()
+	if len(p.Classes) == 1 || !p.Autoscaled {
+		return p.trim(l, goal, make(Workers, len(p.Classes)))
+	}
+	// While wide workers abound, narrow ones look useless. If those went first, their models would keep the wide ones held.
+	smallest := p.smallest(goal)
+	l = p.trim(l, goal, smallest.Workers)
+	if smallest.Fits && smallest.GPUs < l.GPUs*(1-clearGain) {
+		return smallest
 	}
 	return l
 }

@@ -59,13 +59,8 @@ func (r *request) recordEnd(now work.Time) {
 		m.class.pool.speed.Finish(max(r.outputTokens, 1), solo, batch)
 	}
 
-	// A request misses its SLO if a token was late or its stream stalled. The miss does not count if a cold start on
-	// the same GPUs explains it. That is so if requests still wait for the start, or if it ended less than two TTFT
-	// limits before this request arrived.
-	missed := (r.late || r.stalled) && !slices.ContainsFunc(e.occupants(), func(x *engine) bool {
-		return !x.Started() && x.neededAwake() ||
-			x.coldStart && r.arrived < x.readyAt.Add(2*m.TTFT)
-	})
+	// A request misses its SLO if a token was late or its stream stalled. The miss does not count if a start explains it.
+	missed := (r.late || r.stalled) && !slices.ContainsFunc(e.occupants(), r.metStartOf)
 
 	// Record that the KV cache is too small if it was full, the engine was past its warm-up, and the request was
 	// delayed for a reason other than a sleep or wake.
@@ -84,6 +79,15 @@ func (r *request) recordEnd(now work.Time) {
 			d.sloMisses.Add(now)
 		}
 	}
+}
+
+// metStartOf reports whether an engine's start may have held the request up. A start does so if requests or a scale-down
+// wait for it, and its backlog lasts for two TTFT limits more.
+func (r *request) metStartOf(e *engine) bool {
+	if !e.Started() {
+		return e.neededAwake() || e.freesWorker()
+	}
+	return (e.coldStart || e.freedWorker()) && r.arrived < e.readyAt.Add(2*r.model.TTFT)
 }
 
 // busySeconds counts the time for which an engine has computed. wall is wall time, and solo is that time divided by the

@@ -15,6 +15,8 @@ type move struct {
 	why      Reason  // for which from is retired before it has a successor
 	stage    stage
 	since    work.Time // when the stage began; while giving way, when a successor was last in sight
+
+	leftSurplus bool // from was on a surplus worker when to took over
 }
 
 // stage is how far a move has come.
@@ -63,6 +65,12 @@ func (e *engine) replaces() *engine {
 	}
 	return nil
 }
+
+// freesWorker reports whether a surplus worker waits for this engine to start.
+func (e *engine) freesWorker() bool { return e.replaces() != nil && e.replaces().worker.isSurplus() }
+
+// freedWorker reports whether a scale-down brought the engine here.
+func (e *engine) freedWorker() bool { return e.arrival != nil && e.arrival.leftSurplus }
 
 // hasSuccessor reports whether another engine is starting, or has started, to take over from this one.
 func (e *engine) hasSuccessor() bool { return e.departure != nil && e.departure.to.Desired() != Cold }
@@ -139,6 +147,9 @@ func (s *Scheduler) takeOver(e *engine) {
 			}
 			old.retire(old.replacementReason(e))
 		}
+	}
+	if e.freesWorker() {
+		e.arrival.leftSurplus = true
 	}
 	e.arrival.enter(s.now, done)
 	s.endStandby(m, done)

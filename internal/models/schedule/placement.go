@@ -17,8 +17,8 @@ import (
 // it.
 func (e *engine) staysOnGPUs() bool { return e.usable() && !e.hasSuccessor() }
 
-// readyAndResident reports whether the engine has completed its start and is to stay on its GPUs.
-func (e *engine) readyAndResident() bool { return e.Started() && e.staysOnGPUs() }
+// readyAndStaying reports whether the engine has completed its start and is to stay on its GPUs.
+func (e *engine) readyAndStaying() bool { return e.Started() && e.staysOnGPUs() }
 
 // neighbours returns the other models' engines that stay on one of an engine's GPUs. The list is valid until the next
 // call.
@@ -82,8 +82,13 @@ func (e *engine) interference() (sum float64) {
 	}
 
 	if c := e.worker.class; c != m.class && !e.worker.isPackingTarget(m.class) {
-		// Penalise borrowing another class's worker, because that class's cold models will need it.
-		sum += layout.FutureInterference(self, c.coldModelsDutyCycle/float64(max(c.sharedSize(), 1)))
+		// Penalise borrowing another class's worker, because that class's cold models will need it. Where GPUs are rented,
+		// so will those that a scale-down moves.
+		expected := c.coldModelsDutyCycle / float64(max(c.sharedSize(), 1))
+		if c.pool.separatesKinds() && m.class.sharedSize() > 0 {
+			expected += quietDutyCycle
+		}
+		sum += layout.FutureInterference(self, expected)
 	}
 	// Divide out the engine's own load, so that one threshold suits both busy and quiet models.
 	return sum / (m.DutyCycle() + m.contentionSensitivity())
@@ -131,7 +136,7 @@ func (s *Scheduler) coldStartCandidates(waiting waitingModel) (all []*engine) {
 	m, minInterference := waiting.model, math.Inf(1)
 	var scores []float64
 	s.shortlist(m, func(gpus slot) bool {
-		if m.runsOn(gpus, nil) {
+		if m.runsOn(gpus, nil) || s.cfg.Autoscaled && slices.ContainsFunc(gpus.occupants(), (*engine).awaitsResumption) {
 			return false
 		}
 		e := defaultEngine(gpus, m)
@@ -154,11 +159,28 @@ func (s *Scheduler) coldStartCandidates(waiting waitingModel) (all []*engine) {
 	// Offer only the slots that are nearly the best, until the model has waited too long.
 	offered := all[:0]
 	for i, e := range all {
-		if scores[i] <= minInterference+nearlyBestInterference || s.dueOrSetTimer(waiting.due.Add(patience)) {
+		if scores[i] <= minInterference+nearlyBestInterference || s.takesAnyPlace(waiting) || s.dueOrSetTimer(waiting.due.Add(patience)) {
 			offered = append(offered, e)
 		}
 	}
 	return offered
+}
+
+// takesAnyPlace reports whether a cold model has waited so long for a good slot that only the soonest start counts. It may
+// still have to wait for another start before its own. That applies to rented GPUs, where the scale-down after a wave of
+// cold starts moves the engines anyway.
+func (s *planner) takesAnyPlace(waiting waitingModel) bool {
+	m := waiting.model
+	if !s.cfg.Autoscaled || len(m.engines) > 0 || m.class.sample == nil {
+		return false
+	}
+	patience := maxColdWait - 2*m.timesOn(m.class.sample).Start
+	return s.now.Add(-patience) > waiting.due
+}
+
+// awaitsResumption reports whether requests wait for a start that is suspended. Another start would take its turn.
+func (e *engine) awaitsResumption() bool {
+	return !e.Started() && e.Desired() == Asleep && e.neededAwake()
 }
 
 // isPackingTarget reports whether the models of another class, the borrower, should be packed onto w. A class is a set

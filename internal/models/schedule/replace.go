@@ -136,7 +136,7 @@ func (s *Scheduler) restartInPlace() {
 			if e.kvStarved(s.now, restartMissRate) {
 				m.kvTokens = max(m.kvTokens, 2*e.kvTokens())
 			}
-			if !e.readyAndResident() || s.now < m.replaceBackoff.until || !s.needsResize(e, e.slot) {
+			if !e.readyAndStaying() || s.now < m.replaceBackoff.until || !s.needsResize(e, e.slot) {
 				e.missizedRounds = 0
 				continue
 			}
@@ -176,7 +176,7 @@ func (s *planner) isOversized(e *engine) bool {
 // shrinkPinned restarts a pinned engine whose KV cache leaves one of the unplaced models no room.
 func (s *Scheduler) shrinkPinned(e *engine, unplaced []*model) {
 	m := e.model
-	if !m.Pinned || e.awakeMiB <= e.maxFootprintMiB(unplaced) || count(m.engines, (*engine).readyAndResident) < len(m.engines) || e.isLastMinimumReplica() {
+	if !m.Pinned || e.awakeMiB <= e.maxFootprintMiB(unplaced) || count(m.engines, (*engine).readyAndStaying) < len(m.engines) || e.isLastMinimumReplica() {
 		return
 	}
 	if next := s.newEngine(e.slot, m, e); next.awakeMiB < e.awakeMiB {
@@ -218,6 +218,9 @@ func (e *engine) worthRestartingElsewhere(now work.Time, next *engine) bool {
 func (s *Scheduler) reconsiderStarts() {
 	for _, w := range s.workers {
 		if len(w.engines) > 0 || w.isSurplus() {
+			continue
+		}
+		if s.cfg.Autoscaled && (w.isAwaited() || s.startBacklogExceeds(w.class, 0)) { // It was rented for another model's start.
 			continue
 		}
 		var worst *engine

@@ -89,7 +89,26 @@ func (w *worker) welcomes(m *model) bool {
 	if m.staysApart() {
 		return w.class == m.class && w.hasOnly(m)
 	}
-	return !w.class.pool.separatesKinds() || !w.isResident() || w.hasOnly(m)
+	return !w.class.pool.separatesKinds() || !w.isAwaited() && (!w.isResident() || w.hasOnly(m))
+}
+
+// isAwaited reports whether a vacant worker is kept for a resident replica that cannot start yet, as during a move of its
+// model. If other models took it, the replica would ask for one worker after another.
+func (w *worker) isAwaited() bool {
+	if !w.isVacant() {
+		return false
+	}
+	earlier := w.class.workers[:max(slices.Index(w.class.workers, w), 0)]
+	return count(earlier, (*worker).isVacant) < w.class.unhousedReplicas()
+}
+
+func (c *class) unhousedReplicas() (n int) {
+	for _, m := range c.pool.residents {
+		if m.class == c {
+			n += m.lacksWorkers()
+		}
+	}
+	return n
 }
 
 // lacksWorkers is how many of the model's resident replicas have no worker yet. On owned GPUs that is none: the plan uses
@@ -156,11 +175,7 @@ func (s *Scheduler) startResident(m *model, w *worker) {
 
 // countHoused returns the workers that a class's resident replicas have or are about to take, and those that they lack.
 func (c *class) countHoused() (housed, lacking int) {
-	for _, m := range c.pool.residents {
-		if m.class == c {
-			lacking += m.lacksWorkers()
-		}
-	}
+	lacking = c.unhousedReplicas()
 	awaited := 0
 	if lacking > 0 {
 		awaited = min(count(c.workers, (*worker).isVacant), lacking)

@@ -76,3 +76,11 @@ func TestBecomingResidentAsksForNoFurtherWorker(t *testing.T) {
 		unittest.Equal(t, mode+": "+log, w.s.IsResident(1, "a") && !strings.Contains(log, "need 2"), true)
 	}
 }
+
+func TestWorkerIsKeptForAResidentReplicaThatCannotStartYet(t *testing.T) {
+	w := playing(t, "a gpu=20 ram=60 pauses start=5m; b gpu=20 pauses; c gpu=20 pauses", "worker 1 awake=b; ask b 1; over 1")
+	w.keepBusy(t, "a", 100, 90) // Its only copy is starting, so it can have no successor.
+	unittest.Equal(t, "workers that it lacks", w.s.models["a"].lacksWorkers(), 1)
+	log := w.play(t, "worker 2; ask c 2 then=20s")
+	unittest.Equal(t, log, strings.Contains(log, "start c on 2") || strings.Contains(log, "need 3"), false)
+}

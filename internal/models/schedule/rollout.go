@@ -46,7 +46,7 @@ func (e *engine) outdated() bool {
 	return (e.model != e.model.current || !e.worker.canRun(e.model)) && e.usable()
 }
 
-func (e *engine) upToDate() bool { return e.readyAndResident() && !e.outdated() }
+func (e *engine) upToDate() bool { return e.readyAndStaying() && !e.outdated() }
 
 // Rollout reports whether a model has engines left to replace, and the failure that holds this up, if any.
 func (s *Scheduler) Rollout(name string) (pending bool, failure string) {
@@ -105,7 +105,7 @@ func (s *Scheduler) resumeRollout(old *engine) {
 	m := old.model.current
 	for _, next := range m.engines {
 		isAdoptedStart := next.reason.Code == Adopted && !next.Started()
-		if isAdoptedStart && next.model == m && next.replaces() == nil && old.readyAndResident() {
+		if isAdoptedStart && next.model == m && next.replaces() == nil && old.readyAndStaying() {
 			s.beginMove(&move{from: old, to: next}, starting)
 		}
 	}

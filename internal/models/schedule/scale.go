@@ -92,18 +92,33 @@ func (s *planner) lacksSlotForRequests(c *class) bool {
 	return c.hasUnplaceableModel || busy >= c.slots && s.isSwamped(c)
 }
 
-// isSwamped reports whether the models that wait need another slot at once. Among several rented workers, late requests to
-// warm models come by chance, and are left to the plan.
+// isSwamped reports whether the models that wait need another slot at once. Once the plan has sized a rented class, late
+// requests to warm models are left to it. Otherwise the wait for a scale-down's last move would rent its worker again.
 func (s *planner) isSwamped(c *class) bool {
-	return (!s.cfg.Autoscaled || c.slots == 1) && c.slotShortfall >= swampedShare*float64(c.slots) ||
-		s.startBacklogExceeds(c, maxStartBacklog*time.Duration(c.slots))
+	tookMoves := func(w *worker) bool { return w.hasEngine((*engine).freedWorker) }
+	followsPlan := s.cfg.Autoscaled && (c.slots > 1 || slices.ContainsFunc(c.workers, tookMoves))
+	if !followsPlan && c.slotShortfall >= swampedShare*float64(c.slots) {
+		return true
+	}
+	if s.startBacklogExceeds(c, maxStartBacklog*time.Duration(c.slots)) {
+		return true
+	}
+	// A backlog that is short on average can still pass over one model until its clients give up.
+	return slices.ContainsFunc(s.active, func(m *model) bool {
+		return m.awaitsStartIn(c) && s.takesAnyPlace(waitingModel{model: m, due: m.queueDeadline()})
+	})
+}
+
+// awaitsStartIn reports whether an active model of the class has yet to begin its start.
+func (m *model) awaitsStartIn(c *class) bool {
+	return m.class == c && len(m.engines) == 0 && m.failures == 0 && c.sample != nil
 }
 
 // startBacklogExceeds reports whether the starts that requests wait for, and that have not begun, would take one slot for
 // longer than a limit.
 func (s *planner) startBacklogExceeds(c *class, limit time.Duration) bool {
 	for _, m := range s.active {
-		if m.class == c && len(m.engines) == 0 && m.failures == 0 && c.sample != nil {
+		if m.awaitsStartIn(c) {
 			if limit -= time.Duration(s.gpuShare(m) * float64(m.timesOn(c.sample).Start)); limit < 0 {
 				return true
 			}
@@ -114,10 +129,17 @@ func (s *planner) startBacklogExceeds(c *class, limit time.Duration) bool {
 
 // markSurplus chooses the workers that a class has too many. Their engines then move to the others in the background.
 func (s *planner) markSurplus(c *class, excess int) {
+	// The plan may count on room that the other workers lack. One of the surplus then stays, and takes the engines of the rest.
+	isStalled := func(w *worker) bool {
+		return w.isSurplus() && s.now > w.exit.since.Add(stalledTimeouts*s.cfg.WorkerIdleTimeout)
+	}
+	if excess > 1 && slices.ContainsFunc(c.workers, isStalled) {
+		excess--
+	}
 	var marked, others []*worker
 	for _, w := range c.workers {
 		switch {
-		case excess <= 0 || !w.schedulable() || s.cfg.keepsWarm(w) || w.isResident():
+		case excess <= 0 || !w.schedulable() || s.cfg.keepsWarm(w) || w.isResident() || w.isAwaited():
 			w.stay(surplus)
 		case w.isSurplus():
 			marked = append(marked, w)

@@ -127,6 +127,5 @@ func (e *engine) mustComplete(now work.Time) bool {
 	spent, expected := e.startProgress(now)
 	m := e.model
 	urgent := len(m.engines) == 1 && len(m.queue) > 0 && now.Add(expected-spent) > m.queue[0].arrived.Add(maxColdWait) && expected < maxColdWait
-	freesWorker := e.replaces() != nil && e.replaces().worker.isSurplus()
-	return e.startProgressing() && (urgent || freesWorker) && spent < 2*expected
+	return e.startProgressing() && (urgent || e.freesWorker()) && spent < 2*expected
 }

@@ -68,6 +68,7 @@ const (
 	moveMargin             = 0.4                        // A move costs a start and a first sleep, so the interference must fall by this share.
 	slowMoveMargin         = 0.25                       // Interference costs more where switches are slow, so a move pays sooner.
 	slowSwitchTime         = 3 * time.Second            // A sleep and a wake then take a third of the default TTFT limit.
+	quietDutyCycle         = 0.125                      // A large model that gets a request every few minutes must be awake for this share of the time.
 	minEvictionsForLayout  = 2                          // One may be due to a cache that is about to shrink.
 	bestSlotPatience       = 3                          // A model waits this many starts for a good slot, since moving later costs more.
 )
@@ -93,7 +94,7 @@ const (
 const (
 	lateReloadWeight  = 5         // A reload within the TTFT limit is still late one time in five, behind another.
 	slowDiskMemory    = time.Hour // Trying a slow disk again costs each sleeper one slow wake.
-	copyHysteresis    = 2         // A copy goes to another model only if that gains twice as much, since making one stalls a GPU.
+	copyHysteresis    = 1.5       // A copy goes to another model only if that gains so many times as much, since making one stalls a GPU.
 	popularityDivisor = 32        // The requests of the last hours then weigh about as much as those of the last minutes.
 )
 
@@ -140,6 +141,7 @@ const (
 	maxStartBacklog = 35 * time.Second // With more for each slot, starts queue until clients give up.
 	maxMissRate     = 0.01             // GPUs count as overcrowded well before 5 % of requests miss an SLO.
 	residentWindows = 2                // A resident replica outlasts its load by so many Config.WorkerIdleTimeout, since bursts return.
+	stalledTimeouts = 2                // A scale-down that takes so many Config.WorkerIdleTimeout has probably found no room for its engines.
 	maxIdleTimeouts = 6                // Each request keeps a model in use for one more Config.WorkerIdleTimeout, up to this many.
 	releaseLeadTime = 2 * time.Second  // A preempted worker needs this long to exit before its deadline.
 	newNodePatience = 10 * time.Minute // An autoscaler gets this long to add a node before a drain crowds models together.

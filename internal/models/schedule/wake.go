@@ -312,7 +312,10 @@ func (s *Scheduler) wakeupFor(d waitingModel, e *engine, isNew bool) *wakeup {
 	case isNew:
 		// A start holds its memory for long without serving, so it counts twice: here, and in readyAt below.
 		p.duration = times.Start
-		p.score = times.Start + time.Duration(e.interference()*interferenceCost*float64(times.Start))
+		p.score = times.Start
+		if !s.takesAnyPlace(d) {
+			p.score += time.Duration(e.interference() * interferenceCost * float64(times.Start))
+		}
 		if w.isSurplus() || !m.class.ownsOrBorrows(w) { // The worker is being scaled down, or is another class's.
 			p.score += times.Start
 		}

@@ -1,0 +1,52 @@
+package schedule
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/gpupool/gpupool/internal/site/unittest"
+)
+
+func TestScaleDownDoesNotRentItsWorkerAgain(t *testing.T) {
+	w := playing(t, "a gpu=60 pauses start=1m; b gpu=60 pauses start=1m", "worker 1 awake=a; worker 2 awake=b; ask a 1; ask b 2; over 1 2")
+	for i := 0; w.s.engine(1, "b") == nil; i++ {
+		if w.play(t, "wait for=1s"); i > 600 {
+			t.Fatal("b never moves")
+		}
+	}
+	log := w.play(t, "ask a 3 then=70s; tokens 3 1; over 3")
+	unittest.Contains(t, "the move", log, "release 2")
+	unittest.Equal(t, "misses that count against the layout", w.s.worker(1).devices[0].sloMisses.Recent(w.now), 0)
+	w.play(t, "ask a 4 then=3s; ask b 5 then=15s")
+	unittest.Equal(t, "a claim is open", w.s.class("").account.ClaimEnd() > w.now, false)
+}
+
+func TestStalledScaleDownKeepsOneWorkerForTheOthersEngines(t *testing.T) {
+	w := playing(t, "a; b; c", "worker 1 awake=a; worker 2 awake=b; worker 3 awake=c")
+	c := w.s.class("")
+	surplusAfter := func(d time.Duration) int {
+		w.s.at(w.now.Add(d)).markSurplus(c, 2)
+		return count(c.workers, (*worker).isSurplus)
+	}
+	unittest.Equal(t, "at first", surplusAfter(6*time.Minute), 2)
+	unittest.Equal(t, "much later", surplusAfter(20*time.Minute), 1)
+}
+
+func TestSlowStarterTakesAnyRentedPlaceBeforeItsClientsGiveUp(t *testing.T) {
+	for mode, want := range map[string]bool{"wait": true, "keep-warm": false} {
+		w := playing(t, "a", mode+"; worker 1")
+		m := w.s.models["a"]
+		m.times.Start = 3 * time.Minute
+		waiting := waitingModel{model: m, due: w.now}
+		unittest.Equal(t, mode+", after a minute", w.s.at(w.now.Add(time.Minute)).takesAnyPlace(waiting), false)
+		unittest.Equal(t, mode+", after three", w.s.at(w.now.Add(3*time.Minute)).takesAnyPlace(waiting), want)
+	}
+}
+
+func TestNarrowModelPrefersItsOwnRentedWorkers(t *testing.T) {
+	w := playing(t, "a gpu=20 pauses guest=wide; b gpu=20 pauses guest=wide; big gpu=5 pauses class=wide milli=2000",
+		"worker 1 awake=a; worker 2 class=wide gpus=2 awake=big; ask a 1; ask big 2; over 1 2 then=20s")
+	log := w.play(t, "ask b 3")
+	unittest.Equal(t, log, strings.Contains(log, "start b on 1"), true)
+}
