@@ -104,7 +104,7 @@ const oneServerNote = "one-server: 40 models (24 of 7B, 8 of 9B, 4 of 13B, " +
 	"4 of 14B) on H100s with 950 GiB of host memory for each eight, or 100 models with 2 TiB in FP8 and 3 TiB in the market; " +
 	"0.037 requests/s for each model for 3 h, starting with no engine. Good requests count after the first 30 minutes. " +
 	"A sleep or a wake takes 0.05 s + 0.0225 s/GiB; in the slow scenarios the two take 4.4 s for 17 GiB. FP8 makes tokens 33 % faster. " +
-	"In one-server-even and one-server-slow-even, a repeated sleep copies only what has changed, as with vLLM 0.36.0. " +
+	"In one-server-even and one-server-slow-even, a repeated sleep copies only what has changed, as with vLLM 0.36 or later. " +
 	"Adapters are of rank 32 on three bases, and cost 2 ms a token, 25 % of prefill and 0.5 s a load. " +
 	"Each row is the seed that needs the most GPUs"
 

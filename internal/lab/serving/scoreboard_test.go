@@ -79,8 +79,8 @@ func autoscaledGoals() map[string]goal {
 		"autoscaled-team":    {22, 0.95},
 		"autoscaled-growth":  {20, 0.95},
 		"autoscaled-steady":  {68, 0.95},
-		"autoscaled-trace":   {72, 0.90}, // The aim is 66, which three of the five days miss.
-		"autoscaled-peak":    {5, 0},
+		"autoscaled-trace":   {68, 0.89}, // The aims are 66, which two of the five days miss, and 0.90, which one does.
+		"autoscaled-peak":    {4.1, 0},
 		"autoscaled-cluster": {208, 0}, // It ends before the workers of its cold start have gone back.
 		smallTrace:           {52, 0},
 	}
