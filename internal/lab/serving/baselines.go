@@ -29,7 +29,11 @@ func NewBaselines(t *Traffic, c ClusterConfig, o Objectives) *Baselines {
 	o.AttainmentGoal, o.GoodputGoal = 0, cmp.Or(o.GoodputGoal, GoodputGoal)
 	b := &Baselines{traffic: new(*t), costs: c, objectives: o, alone: make([]*aloneModel, len(t.Models))}
 	b.traffic.Models = slices.Clone(t.Models)
-	for i, part := range t.partition(len(t.Models), func(base int) int { return base }) {
+	for i := range b.traffic.Models { // No baseline rests on disk, so a fast loader would only cost it memory.
+		m := &b.traffic.Models[i].Memory
+		m.LoaderGPUMiB, m.LoaderHostMiB = 0, 0
+	}
+	for i, part := range b.traffic.partition(len(t.Models), func(base int) int { return base }) {
 		if len(part.Models) > 0 {
 			b.alone[i] = &aloneModel{traffic: part, model: &part.Models[part.base(0)]}
 			b.sizeToLoad(b.alone[i])
@@ -85,7 +89,7 @@ func (o Objectives) inFull() Objectives {
 	return o
 }
 
-// SizedTraffic returns the traffic with each model's MaxReplicas lowered to what its load needs.
+// SizedTraffic returns the traffic with default loaders, and with each MaxReplicas lowered to what the load needs.
 func (b *Baselines) SizedTraffic() *Traffic { return b.traffic }
 
 // WithAmpleReplicas returns the traffic for a baseline on a given number of GPUs. More replicas cost it nothing there,

@@ -88,3 +88,23 @@ func TestServerCountsDedicatedAsTheBenchmarksDo(t *testing.T) {
 		}
 	}
 }
+
+func TestFastLoaderCostsNoBaselineAnything(t *testing.T) {
+	t.Parallel()
+	results := func(loaderMiB int64) (all []string) {
+		traffic, c, err := h100(8, 128, Group{6, "8b", "conv", 0.02, 1}).Generate(1, 30*time.Minute)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for i := range traffic.Models {
+			traffic.Models[i].Memory.LoaderGPUMiB, traffic.Models[i].Memory.LoaderHostMiB = loaderMiB, loaderMiB
+		}
+		o := Objectives{TTFT: teamObjectives.TTFT, ITL: teamObjectives.ITL}
+		for _, s := range []Score{NewBaselines(traffic, c, o).SplitByHand(), LRU(WithAmpleReplicas(traffic, c, o), 1, c, o)} {
+			all = append(all, newResult("six", 1, "baseline", s.PeakGPUs, s).String())
+		}
+		unittest.Equal(t, "the loader of gpupool's own run", traffic.Models[0].Memory.LoaderHostMiB, loaderMiB)
+		return all
+	}
+	unittest.Equal(t, "the baselines with a fast loader", results(8<<10), results(0))
+}
