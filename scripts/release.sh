@@ -109,7 +109,10 @@ temp=$(mktemp -d)
 trap 'rm -rf "${temp:?}"' EXIT
 host=$temp/gpupool completions=$temp/completions
 mkdir "$completions"
-go build -ldflags "-s -w" -o "$host" ./cmd/gpupool
+# With the release's own compiler, both builds share their compiled packages.
+cc=${CC:-}
+if [[ -n ${PUBLISHABLE:-} ]]; then find_compiler amd64; fi
+CC=$cc go build -ldflags "-s -w" -o "$host" ./cmd/gpupool
 "$host" completion bash >"$completions/gpupool.bash"
 "$host" completion zsh >"$completions/_gpupool"
 "$host" completion fish >"$completions/gpupool.fish"
