@@ -25,6 +25,7 @@ else
 fi
 
 export GOGC=${GOGC:-400} # Memory for speed, in the compiler and in the tests.
+unset PYTHONDONTWRITEBYTECODE # Each start of Jupyter, Snakemake or an SDK would compile all of it again.
 race=-race
 export GORACE=atexit_sleep_ms=0 # else each program of a test sleeps a second at its end
 if [[ $(go env CGO_ENABLED) != 1 ]] || ! command -v "$(go env CC)" >/dev/null; then
