@@ -59,6 +59,31 @@ func TestReadmeSavingAgreesWithScoreboard(t *testing.T) {
 	}
 }
 
+// TestMainResultsAgreeWithScoreboard checks the savings in the first table of docs/numbers.md.
+func TestMainResultsAgreeWithScoreboard(t *testing.T) {
+	t.Parallel()
+	ours, baselines := readRecording(t, scoreboardFile), readRecording(t, baselinesFile)
+	text, err := os.ReadFile("../../../docs/numbers.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for link, name := range map[string]string{
+		"(#forty-models-on-one-server)": "one-server-stock-even", "(#ordinary-servers)": "office-forty",
+		"(#clusters)": "cluster-market", "(#gpus-held-without-a-limit)": "autoscaled-steady",
+	} {
+		_, r := ours.extremes(name, gpupool)
+		_, split := baselines.extremes(name, splitByHand)
+		want := fmt.Sprintf("| %.0f %% fewer GPUs", 100*(1-r.held/split.held))
+		if r.held > split.held {
+			want = fmt.Sprintf("| %.0f %% **more** GPUs", 100*(r.held/split.held-1))
+		}
+		_, rest, _ := strings.Cut(string(text), link)
+		if line, _, _ := strings.Cut(rest, "\n"); !strings.Contains(line, want) {
+			t.Errorf("%s: the recordings give %q, and the table has %q", name, want, line)
+		}
+	}
+}
+
 func tableCells(line string) (cells []string) {
 	if strings.HasPrefix(line, "|") {
 		for cell := range strings.SplitSeq(strings.Trim(line, "|"), "|") {
