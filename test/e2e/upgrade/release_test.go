@@ -49,7 +49,8 @@ func buildRelease(t *testing.T, commit string) (tree, exe string) {
 	archive, exe := filepath.Join(tree, "source.tar"), filepath.Join(tree, "gpupool")
 	runIn(t, "../../..", "git", "archive", "-o", archive, commit)
 	runIn(t, tree, "tar", "-xf", archive)
-	runIn(t, tree, "go", "build", "-buildvcs=false", "-ldflags", "-s -w", "-o", exe, "./cmd/gpupool")
+	// Optimising would nearly double the build's time. The libraries keep the default, with which they are already cached.
+	runIn(t, tree, "go", "build", "-buildvcs=false", "-gcflags", "./...=-N -l -dwarf=false", "-ldflags", "-s -w", "-o", exe, "./cmd/gpupool")
 	return tree, exe
 }
 
