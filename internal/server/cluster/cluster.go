@@ -134,16 +134,8 @@ func (m *Member) resign(ctx context.Context) {
 func (m *Member) follow(ctx context.Context) (lost <-chan struct{}, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	type result struct {
-		lost <-chan struct{}
-		err  error
-	}
-
-	election := make(chan result, 1)
-	go func() {
-		lost, err := m.campaign(ctx)
-		election <- result{lost, err}
-	}()
+	election := make(chan electionResult)
+	go m.offerTerm(ctx, election)
 
 	for {
 		// Load the state, and replay new records into it. This starts over if the follower falls too far behind.

@@ -209,6 +209,39 @@ func TestRoleChanges(t *testing.T) {
 	}
 }
 
+// failingOverJournal grants a first term on a primary that is about to be replaced. The new primary lacks writes until
+// this server's next election restores them.
+type failingOverJournal struct {
+	journal.Shared
+	terms atomic.Int32
+}
+
+func (j *failingOverJournal) Campaign(context.Context, string) (<-chan struct{}, error) {
+	lost := make(chan struct{})
+	if j.terms.Add(1) == 1 {
+		time.AfterFunc(time.Second, func() { close(lost) })
+	}
+	return lost, nil
+}
+
+func TestCampaignsAgainIfTermEndsWhileLoading(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m := startMember(t, func(c *Config) {
+			j, open := &failingOverJournal{Shared: c.Journal}, c.Open
+			c.Journal = j
+			c.Open = func(ctx context.Context) (*loop.Loop, error) {
+				if j.terms.Load() < 2 {
+					return nil, journal.ErrBehind.Errorf("writes are lost")
+				}
+				return open(ctx)
+			}
+		})
+		if got := m.outcome(); got != "leader" {
+			t.Errorf("got %q, want the leader", got)
+		}
+	})
+}
+
 func TestFollowerServesOnlyWhenCaughtUp(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m := startMember(t, nil)

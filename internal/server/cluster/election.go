@@ -45,6 +45,26 @@ func (m *Member) awaitFirstRecords(ctx context.Context) {
 	}
 }
 
+// electionResult is a term, which has ended once lost is closed, or the reason why this server can never have one.
+type electionResult struct {
+	lost <-chan struct{}
+	err  error
+}
+
+// offerTerm campaigns until its result is received. A term can end before that, while the state is loading. After a
+// Redis failover, that load may be waiting for lost writes, which only this server's next election can restore.
+func (m *Member) offerTerm(ctx context.Context, election chan<- electionResult) {
+	for ctx.Err() == nil {
+		lost, err := m.campaign(ctx)
+		select {
+		case election <- electionResult{lost, err}:
+			return
+		case <-lost:
+		case <-ctx.Done():
+		}
+	}
+}
+
 // campaign blocks until this server holds the leader lease.
 func (m *Member) campaign(ctx context.Context) (lost <-chan struct{}, err error) {
 	staying, cancel := context.WithCancel(ctx)
