@@ -130,7 +130,7 @@ func TestModelsChaos(t *testing.T) {
 	a.awaitAnswer(t)
 	rng := rand.New(rand.NewPCG(1, 18))
 	for i := range kills {
-		victim := []string{"server.py", "__worker", "client", "server"}[(i+rng.IntN(2))%4]
+		victim := []string{"llama-server", "__worker", "client", "server"}[(i+rng.IntN(2))%4]
 		switch victim {
 		case "client":
 			a.mu.Lock()
@@ -141,7 +141,7 @@ func TestModelsChaos(t *testing.T) {
 			s.Start()
 			s.Ready(t.Context())
 		default:
-			kill(s.Data, victim, rng)
+			harness.Until(t.Context(), t, "there is a "+victim+" to kill", func() bool { return kill(s.Data, victim, rng) })
 		}
 		a.awaitAnswer(t)
 	}
@@ -154,12 +154,10 @@ func TestModelsChaos(t *testing.T) {
 	checkNoLeaks(t, s, api, a.models)
 }
 
-// kill kills a random process whose command contains name, if there is one.
-func kill(data, name string, rng *rand.Rand) {
+// kill kills a random process whose command contains name, and reports whether there was one.
+func kill(data, name string, rng *rand.Rand) bool {
 	named := slices.DeleteFunc(harness.Processes(data), func(p harness.Process) bool { return !strings.Contains(p.Command, name) })
-	if len(named) > 0 {
-		named[rng.IntN(len(named))].Kill()
-	}
+	return len(named) > 0 && named[rng.IntN(len(named))].Kill()
 }
 
 // checkNoLeaks removes all models, and requires that their GPUs are freed and their engines exit.
