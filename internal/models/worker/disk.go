@@ -13,6 +13,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/gpupool/gpupool/internal/models/engine"
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 	"github.com/gpupool/gpupool/internal/site/people"
@@ -25,6 +27,9 @@ var (
 	errFilesChanged = errors.New("its weights changed or vanished on disk, so it must start again")
 	errReload       = errors.New("the engine did not reload its weights")
 )
+
+// readAheadChunk is the number of bytes read between two checks for holes and cancellation.
+const readAheadChunk = 16 << 20
 
 // readAhead returns the weight files of an engine, by path, and their size. If they fit in cacheMiB, it reads them into
 // the page cache. On a network file system, reading them takes most of the start time.
@@ -54,16 +59,34 @@ func readAhead(ctx context.Context, e protocol.Engine, cacheMiB int64) (files ma
 			return nil
 		}
 		for _, name := range names {
-			if f, err := os.Open(name); err == nil {
-				for err == nil && ctx.Err() == nil { // The engine reports unreadable files.
-					_, err = io.CopyN(io.Discard, f, 16<<20)
-				}
-				f.Close() //nolint:errcheck // only read
-			}
+			readIntoCache(ctx, name)
 		}
 		return nil
 	})
 	return files, mib
+}
+
+// readIntoCache reads a file, and returns the bytes read. It skips holes, which need no disk, and whose zeros would
+// evict other files. The engine reports unreadable files.
+func readIntoCache(ctx context.Context, name string) (read int64) {
+	f, err := os.Open(name)
+	if err != nil {
+		return 0
+	}
+	defer f.Close() //nolint:errcheck // only read
+	for offset := int64(0); err == nil && ctx.Err() == nil; offset += readAheadChunk {
+		// ENXIO means that no data follows. A file system that cannot find holes has the whole file read.
+		switch data, err := f.Seek(offset, unix.SEEK_DATA); {
+		case err == nil:
+			offset = data
+		case errors.Is(err, unix.ENXIO):
+			return read
+		}
+		var n int64
+		n, err = io.CopyN(io.Discard, f, readAheadChunk)
+		read += n
+	}
+	return read
 }
 
 // weightFiles remembers the files that an engine loaded. Any goroutine may use it.

@@ -7,6 +7,8 @@ import (
 	"testing"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 	"github.com/gpupool/gpupool/internal/site/unittest"
 )
@@ -18,6 +20,27 @@ func diskMock(t *testing.T, name string, env ...string) (e protocol.Engine, file
 	unittest.Contains(t, "weights", os.WriteFile(file, []byte("old"), 0o600), "")
 	e.ReplicaName, e.ToDisk = name, true
 	return e, file
+}
+
+func TestReadAheadSkipsOnlyHoles(t *testing.T) {
+	f, err := os.Create(t.TempDir() + "/model.safetensors")
+	unittest.Contains(t, "create", err, "")
+	t.Cleanup(func() { unittest.Contains(t, "close", f.Close(), "") })
+	data := []byte(strings.Repeat("w", readAheadChunk+1))
+	_, err = f.Write(data)
+	if read := readIntoCache(t.Context(), f.Name()); err != nil || read != int64(len(data)) {
+		t.Fatalf("read %d of %d bytes: %v", read, len(data), err)
+	}
+
+	const size = 16 * readAheadChunk
+	_, err = f.WriteAt([]byte("w"), size/2)
+	unittest.Contains(t, "holes", cmp.Or(err, f.Truncate(size)), "")
+	if hole, err := f.Seek(0, unix.SEEK_HOLE); err != nil || hole == size {
+		t.Skip("this file system does not report holes")
+	}
+	if read := readIntoCache(t.Context(), f.Name()); read != 3*readAheadChunk {
+		t.Errorf("read %d bytes, want the three chunks that hold data", read)
+	}
 }
 
 func TestWeightsRestOnDisk(t *testing.T) {
