@@ -230,3 +230,18 @@ func BenchmarkPlan(b *testing.B) {
 		})
 	}
 }
+
+// The baselines drop a fast loader's buffers, but the server that is being sized needs them.
+func TestHostMemoryIncludesFastLoader(t *testing.T) {
+	allInRAM := func(model string) (gib int) {
+		_, text, _ := strings.Cut(outcome(t, setup(t, h100s, models(1, model), header+"1,m0,5,5\n")), "on the fullest host; ")
+		if _, err := fmt.Sscanf(text, "%d", &gib); err != nil {
+			t.Fatal(err)
+		}
+		return gib
+	}
+	const fast = "command: [vllm, serve, $7B, --load-format, instanttensor], env: [INSTANTTENSOR_IO_DEPTH=512]"
+	if added := allInRAM(fast) - allInRAM(small); added != 4 {
+		t.Errorf("512 reads of 8 MiB add %d GiB, want 4", added)
+	}
+}
