@@ -68,7 +68,7 @@ router mode, with the same binary and requests. It takes minutes and needs an id
 	f := c.Flags()
 	f.StringVar(&o.Trace, "trace", "", "directory of public traces, or a file of requests (default: synthetic)")
 	f.IntVar(&o.Models, "models", 100, "number of models in the synthetic scenarios")
-	f.IntVar(&o.Seeds, "seeds", 5, "number of seeds for the one-server scenarios, starting at --seed (team scenarios use at most 3)")
+	f.IntVar(&o.Seeds, "seeds", 5, "number of seeds, starting at --seed; only the one-server scenarios use more than their published 3 or 5")
 	f.StringVar(&o.Only, "only", "", "run only scenarios with this name prefix: one-server, one-server-even, team, office, cluster, autoscaled, daily, lab, active, switch, no-pause, market, night")
 	f.Uint64Var(&o.Seed, "seed", 1, "random seed")
 	f.BoolVar(&live, "live", false, "run real engines on this machine")

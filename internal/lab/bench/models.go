@@ -29,7 +29,7 @@ type ModelsOptions struct {
 	Trace  string // a directory with the traces genai2026 and servegen, or a request log; "" = generated
 	Models int    // in scenarios without a fixed number; default 100
 	Seed   uint64 // default 1
-	Seeds  int    // number of seeds, starting at Seed, for the scenarios in models_oneserver.go; default 5
+	Seeds  int    // number of seeds, starting at Seed; default 5
 	Only   string // run only the scenarios whose key begins with this
 
 	SkipFixedSizeScenarios bool // skip the one-server and team scenarios, whose number of models is fixed

@@ -26,7 +26,7 @@ type generator func(seed uint64) (*Traffic, ClusterConfig, error)
 // Scenarios returns the teams, the offices and the clusters, on owned and on autoscaled GPUs.
 func Scenarios() []Scenario { return slices.Concat(ownedScenarios(), autoscaledScenarios()) }
 
-// Seeds returns the seeds from first on whose worst result is published. Those above 300 were never used for tuning.
+// Seeds returns the seeds from first on whose worst result is published. The scheduler was tuned on them.
 func (s Scenario) Seeds(first uint64) []uint64 {
 	if s.HasAllBaselines() {
 		return []uint64{first, first + 1, first + 2, first + 300, first + 301}
