@@ -37,14 +37,19 @@ func TestThousandModels(t *testing.T) {
 	s.server.Env = append(s.server.Env, "GPUPOOL_MODELS_HOST_MEMORY=8000GiB")
 	s.server.Start()
 	s.server.Ready(s.ctx)
-	s.progressed()
+	// A server that takes over a few seconds to load its models listens first, and tells their clients to retry.
+	s.waitFor("the models are loaded", func() bool { return s.api.chat(s.ctx, specs[0].Name, specs[0].Name) == nil })
 
+	// The clients stay within the default of limits.model_requests, so a slow machine only lowers the reported rate.
+	inFlight := make(chan struct{}, 900)
 	send := func(requests int) time.Duration {
 		var clients sync.WaitGroup
 		began := time.Now()
 		for i := range requests {
 			time.Sleep(time.Until(began.Add(time.Duration(i) * time.Second / rate))) // This paces the load.
+			inFlight <- struct{}{}
 			clients.Go(func() {
+				defer func() { <-inFlight }()
 				if err := s.api.chat(s.ctx, specs[i%used].Name, specs[i%used].Name); err != nil {
 					t.Error(err)
 				}
