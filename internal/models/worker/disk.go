@@ -73,7 +73,7 @@ func readIntoCache(ctx context.Context, name string) (read int64) {
 	if err != nil {
 		return 0
 	}
-	defer f.Close() //nolint:errcheck // only read
+	defer f.Close()
 	for offset := int64(0); err == nil && ctx.Err() == nil; offset += readAheadChunk {
 		// ENXIO means that no data follows. A file system that cannot find holes has the whole file read.
 		switch data, err := f.Seek(offset, unix.SEEK_DATA); {
