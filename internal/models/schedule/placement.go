@@ -68,12 +68,19 @@ func (e *engine) forcesStops(neighbours []*engine) bool {
 	return mustStop
 }
 
-// interference scores the engine's place, by layout.Interference on each of its GPUs and by its host. Lower is better.
-func (e *engine) interference() (sum float64) {
-	m := e.model
+// interference ranks the engine's place, by its contention and by whether its host has the model's files. Lower is better.
+func (e *engine) interference() float64 {
+	m, score := e.model, e.contention()
 	if m.FilesOn != nil && e.Phase() == phase.Planned && !slices.Contains(m.FilesOn, e.worker.Host) {
-		sum = tolerableInterference / 2 // It would have to download them first.
+		score += tolerableInterference / 2 / (m.DutyCycle() + m.contentionSensitivity()) // It would have to download them first.
 	}
+	return score
+}
+
+// contention scores how much the engine and its neighbours hinder each other, by layout.Interference on each of its GPUs.
+// It decides whether a place is harmful. A download must not, or an empty GPU on a new node would be rejected.
+func (e *engine) contention() (sum float64) {
+	m := e.model
 	self := e.occupant()
 	hostFull := e.Phase() == phase.Planned && e.hostLacksRoomToSleep()
 
@@ -127,7 +134,7 @@ func (e *engine) overcrowded(now work.Time) bool {
 
 // interferesLittle reports whether a further replica would take little from other models.
 func (e *engine) interferesLittle(now work.Time) bool {
-	return !e.overcrowded(now) && e.interference() < tolerableInterference
+	return !e.overcrowded(now) && e.contention() < tolerableInterference
 }
 
 // coldStartCandidates returns the candidate new engines for a waiting model. Moving an engine later is expensive, so

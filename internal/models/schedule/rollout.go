@@ -142,7 +142,7 @@ func (s *Scheduler) replaceOutdated(old *engine) bool {
 			}
 			hasEmptySlot = hasEmptySlot || len(gpus.occupants()) == 0
 			e := s.newEngine(gpus, m, old)
-			harmless := e.awakeFootprint() <= e.freeMiB() && e.interference() < old.interference()+tolerableInterference
+			harmless := e.awakeFootprint() <= e.freeMiB() && e.contention() < old.contention()+tolerableInterference
 			if (harmless || poolIsFull) && s.fitsInUnusedMemory(e) && (best == nil || e.interference() < best.interference()) {
 				best = e
 			}
