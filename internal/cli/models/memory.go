@@ -96,7 +96,11 @@ func fitLines(fit *apitype.ModelFit) []string {
 	}
 	lines := []string{fit.Summary}
 	if len(fit.Beside) > 0 {
-		lines = append(lines, "It can be awake beside "+format.AbbreviateNames(fit.Beside)+".")
+		names := format.AbbreviateNames(fit.Beside)
+		if len(fit.Beside) > 1 { // Each fits beside it, but they may not all fit together.
+			names = "any one of " + names
+		}
+		lines = append(lines, "It can be awake beside "+names+".")
 	}
 	if len(fit.NotBeside) > 0 {
 		lines = append(lines, "It must swap with, or use another GPU than, "+format.AbbreviateNames(fit.NotBeside)+".")
