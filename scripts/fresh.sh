@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # make fresh: is this true for a stranger? Makes a bare Debian that has Go, git and make, enters it with the rights that
 # Docker gives a container, and runs both commands of the README on a clone of the last commit: as a user without sudo,
-# who can install nothing, then as root, who installs what the tests start. Takes root, a quarter of an hour, and 6 GiB.
+# who can install nothing, then as root, who installs what the tests start. Takes root, half an hour, and 6 GiB.
 #
 #   FRESH_BASE=DIR    keeps the bare Debian there, for the next time
 #
