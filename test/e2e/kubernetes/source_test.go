@@ -227,7 +227,11 @@ func (c *sourceCluster) writeValues(image string) string {
 
 // syncSettings makes the kubelet update the mounted Secrets at once.
 func (c *sourceCluster) syncSettings() {
-	c.kubectl("-n", "gpupool", "annotate", "--overwrite", "pod", "-l", "app=gpupool", fmt.Sprint("sync=", rand.Int()))
+	out, err := c.real.Kubectl("-n", "gpupool", "annotate", "--overwrite", "pod", "-l", "app=gpupool", fmt.Sprint("sync=", rand.Int())).CombinedOutput()
+	// An upgrade may delete a pod between kubectl's list and its patch. The next pod mounts the new Secrets anyway.
+	if err != nil && !strings.Contains(string(out), "(NotFound)") {
+		c.T.Fatalf("kubectl annotate: %v: %s", err, out)
+	}
 }
 
 // await waits until something holds for each model.
