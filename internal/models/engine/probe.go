@@ -51,6 +51,9 @@ func (c *Client) Probe(ctx context.Context, abilities Abilities) (a Answer, err 
 // IsZero reports whether the engine gave nothing to compare.
 func (a Answer) IsZero() bool { return len(a.Choices)+len(a.Data) == 0 }
 
+// IsText reports whether the engine generates text, rather than embeddings or scores.
+func (a Answer) IsText() bool { return len(a.Choices) > 0 }
+
 // HasLogprobs reports whether the answer lists the likely alternatives to its tokens.
 func (a Answer) HasLogprobs() bool { return len(a.Choices) > 0 && len(a.Choices[0].Logprobs.Top) > 0 }
 

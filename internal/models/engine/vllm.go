@@ -225,19 +225,18 @@ func enableVLLMAdapters(c *Command, lora LoRA) {
 
 // inspectVLLM finds out what a running vLLM supports, and turns on the copy-once sleep where it does.
 //
-// Sleeping with requests in flight (mode=keep) is inferred from the
-// version and cannot be probed, because vLLM ignores unknown query parameters: before 0.17, it would accept mode=keep
-// and lose the requests.
+// Sleeping with requests in flight (mode=keep) is inferred from the version, because vLLM ignores unknown query
+// parameters. It came with 0.17, but lost the first token after a wake under async scheduling (vLLM issue 42043), and a
+// wake still damaged a LoRA adapter in 0.27 (issue 53888). So it is used only from 0.32, the oldest release that is tested.
 func inspectVLLM(ctx context.Context, c *Client, started Command) Abilities {
 	var info struct {
 		Version string `json:"version"`
 	}
 	c.getJSON(ctx, "/version", &info) //nolint:errcheck // no version counts as an old one
 	_, err := isVLLMAsleep(ctx, c)    // Probe for the development-mode endpoints.
-	modern := versionAtLeast(info.Version, 0, 17)
 	abilities := Abilities{Version: info.Version, Models: c.models(ctx)}
 	abilities.CanSleep = err == nil && !started.userFlags.has("--no-enable-sleep|-mode")
-	abilities.CanSleepMidRequest = abilities.CanSleep && modern
+	abilities.CanSleepMidRequest = abilities.CanSleep && versionAtLeast(info.Version, 0, 32)
 	if abilities.CanSleep && !started.setup.FakeGPU && !started.setup.NoSleep {
 		abilities.CopiesOnce, abilities.StockSleep = enableCopyOnce(ctx, c, started, info.Version)
 	}
@@ -246,7 +245,7 @@ func inspectVLLM(ctx context.Context, c *Client, started Command) Abilities {
 	abilities.CanRestOnDisk = abilities.CanSleep && o.CanRestOnDisk && versionAtLeast(info.Version, 0, 36)
 	abilities.CanTryLoader = abilities.CanRestOnDisk && abilities.CopiesOnce && o.Devices == 1
 	loaderHasRoom := started.FastLoader.Name == "" || abilities.CanRestOnDisk // It needs the place of the sleeping KV cache.
-	abilities.CanReloadWeights = err == nil && modern && loaderHasRoom &&
+	abilities.CanReloadWeights = err == nil && versionAtLeast(info.Version, 0, 17) && loaderHasRoom &&
 		o.EngineSharingKey != "" && // The user's flags allow a reload.
 		!parseFlags(started.engineArgs, vLLM().isProgram).has("--enable-lora")
 	return abilities

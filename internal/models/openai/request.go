@@ -177,6 +177,7 @@ func (x *exchange) prepare() (arrival schedule.RequestArrived, err error) {
 		Key:          x.caller.Key,
 		Unstreamed:   !q.stream,
 		Weight:       x.caller.Weight,
+		CannotPause:  x.path == "/generate" && q.cannotResume(),
 	}
 	// reservedTokens counts against the rate limits until the actual usage is known. It has a margin, because the
 	// estimate knows neither the tokenizer nor the chat template.
@@ -222,6 +223,13 @@ func (q *request) maxNumber(names ...string) (largest int) {
 		}
 	}
 	return largest
+}
+
+// cannotResume reports whether SGLang would abort a request to its own API in a pause, as it does with beam searches and
+// with prompts that are given as embeddings (retract_all in srt/managers/schedule_batch.py).
+func (q *request) cannotResume() bool {
+	embeds := q.json.fields["input_embeds"]
+	return len(embeds) > 0 && string(embeds) != "null" || bytes.Contains(q.json.fields["sampling_params"], []byte(`"beam_width"`))
 }
 
 // promptTokens estimates the length of the prompt, at four bytes of the body per token.

@@ -76,3 +76,16 @@ func TestPromptTokens(t *testing.T) {
 		}
 	}
 }
+
+func TestRequestsThatCannotResume(t *testing.T) {
+	for body, want := range map[string]bool{
+		`{"text": "beam_width", "input_embeds": null, "sampling_params": {"n": 2}}`: false,
+		`{"input_embeds": [[0.5]]}`:                             true,
+		`{"text": "a", "sampling_params": [{"beam_width": 4}]}`: true,
+	} {
+		q := request{raw: []byte(body)}
+		if err := q.parse(); err != nil || q.cannotResume() != want {
+			t.Errorf("%s: got %t, %v", body, !want, err)
+		}
+	}
+}

@@ -77,6 +77,11 @@ func (e *engine) pinned() bool {
 
 func (e *engine) idle() bool { return len(e.requests) == 0 }
 
+// canPauseRequests reports whether all its requests in flight would survive a sleep.
+func (e *engine) canPauseRequests() bool {
+	return e.CanSleepMidRequest && !slices.ContainsFunc(e.requests, func(r *request) bool { return r.CannotPause })
+}
+
 // usable reports whether the engine can be counted on for future requests.
 func (e *engine) usable() bool { return e.Desired() != Cold && !e.retired() && e.worker.schedulable() }
 

@@ -244,6 +244,8 @@ type (
 
 		Unstreamed bool // its client waits for the whole response, so it is never shed
 		Backlog    bool // it is part of a batch; see backlog.go
+		// CannotPause says that its engine would abort it in a pause, so it finishes before that engine sleeps.
+		CannotPause bool
 		// NeedsCurrent keeps it from engines of earlier revisions.
 		NeedsCurrent bool
 	}

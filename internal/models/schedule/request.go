@@ -192,7 +192,7 @@ func (s *Scheduler) finish(id RequestID) bool {
 	e, queued := r.engine, len(r.model.queue)
 	s.forget(r)
 	s.dispatch(r.model) // The next cycle may be some time away.
-	return e == nil || len(e.requests) == 0 || queued > 0
+	return e == nil || len(e.requests) == 0 || queued > 0 || r.CannotPause
 }
 
 // forget removes a request from wherever it is.

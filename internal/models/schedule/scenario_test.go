@@ -100,11 +100,11 @@ func (w *world) directive(d *datadriven.TestData) error {
 		w.step(UnloadModel{args[0]})
 	case "idle":
 		w.logf("idle workers: %v", w.s.IdleWorkers(w.now, 10*time.Second))
-	case "ask", "load": // MODEL ID... [prompt=] [conversation=] [worker=] [whole] [backlog] [then=DURATION]
+	case "ask", "load": // MODEL ID... [prompt=] [conversation=] [worker=] [whole] [backlog] [unpausable] [then=DURATION]
 		for i := 1; i < len(args) && id(i) != 0; i++ {
 			w.clients[RequestID(id(i))] = &client{model: args[0], queued: w.now, patient: d.Cmd == "load" || o.has("whole") || o.has("backlog")}
 			w.step(RequestArrived{Request: RequestID(id(i)), Model: args[0], PromptTokens: int(o.number("prompt", 0)), IsLoadCommand: d.Cmd == "load", NeedsCurrent: d.Cmd == "load",
-				Unstreamed: o.has("whole") || o.has("backlog"), Backlog: o.has("backlog"),
+				Unstreamed: o.has("whole") || o.has("backlog"), Backlog: o.has("backlog"), CannotPause: o.has("unpausable"),
 				AffinityKey: uint64(o.number("conversation", 0)), Worker: WorkerID(o.number("worker", 0))})
 		}
 	case "tokens": // ID COUNT [reserve=DURATION]

@@ -222,7 +222,7 @@ func (s *victimSelector) asVictim(e *engine, waiting waitingModel, p *wakeup) (v
 	v.delayCost = time.Duration(e.model.DutyCycle() * float64(v.evictionTime+resumeTime))
 
 	// Decide whether its requests must finish first, and when its time slice ends.
-	losesRequests := v.mustStop || toDisk || !e.CanSleepMidRequest
+	losesRequests := v.mustStop || toDisk || !e.canPauseRequests()
 	pauseWouldNotEnd := waiting.model.Pinned || e.model.current == waiting.model // The waiting model keeps the memory.
 	wasPinned := e.pinned() && waiting.pausedEngine == nil
 	v.mustDrain = losesRequests || pauseWouldNotEnd || wasPinned

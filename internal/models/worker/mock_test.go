@@ -227,7 +227,13 @@ func (m *mockEngine) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		}
 	case "/reset_prefix_cache":
 		m.cached = map[string]string{"reloads garbage": "garbage"}[m.fault]
+	case "/score":
+		fmt.Fprint(w, `{"data":[{"score":0.5}]}`)
 	case "/completions":
+		if m.fault == "reranks" { // vllm/entrypoints/launchers/api_server/routers.py has the routes of its tasks only.
+			http.NotFound(w, r)
+			return
+		}
 		// vllm/v1/sample/ops/logprobs.py is compiled at its first use, even with --enforce-eager. An error there ends the
 		// engine's core, and its HTTP server answers with errors until it has noticed.
 		if body.Logprobs > 0 && m.fault == "exits compiling" {
@@ -256,7 +262,7 @@ func (m *mockEngine) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 }
 
 func (m *mockEngine) serveSleep(w http.ResponseWriter, r *http.Request, mode string) {
-	modern := m.version == "0.35.0" || m.version == "0.36.0" || m.version == "1.0.1"
+	modern := m.version == "0.32.0" || m.version == "0.35.0" || m.version == "0.36.0" || m.version == "1.0.1"
 	switch r.URL.Path {
 	case "/metrics": // vllm/v1/engine/async_llm.py has no loggers with --disable-log-stats
 		if !slices.Contains(os.Args, "--disable-log-stats") {

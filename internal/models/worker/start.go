@@ -195,6 +195,9 @@ func (w *worker) resumeAndAwaitReady(r *replica) {
 			r.Port = p.servingPort()
 			r.ready = true
 			r.abilities = abilities
+			// Only generation is known to resume. A sleep erases the query that a late-interaction reranker has cached, and
+			// its remaining documents then crash vLLM (v1/pool/late_interaction_runner.py).
+			r.abilities.CanSleepMidRequest = abilities.CanSleepMidRequest && answer.IsText()
 			if abilities.StockSleep != "" {
 				r.abilities.StockSleep = cmp.Or(w.copyOnceFailure(e), abilities.StockSleep)
 				p.output.note("using the stock sleep, because %s", r.abilities.StockSleep)
