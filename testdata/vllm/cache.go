@@ -73,9 +73,18 @@ func (e *engine) offloaded(s *sequence) int {
 	return s.promptTokens + s.tokens
 }
 
-// fits reports whether the KV cache has blocks for a new request, which otherwise waits (allocate_slots in
-// v1/core/kv_cache_manager.py). The caller holds e.mu.
+// loadsAsynchronously reports whether a new request takes blocks for its prompt from the host cache while it waits. That
+// is always so with recurrent layers (offloading/state.py in 0.36). The caller holds e.mu.
+func (e *engine) loadsAsynchronously(s *sequence) bool {
+	return e.model.stateBlockBytes(e.opts) > 0 && e.prefixes[s.prompt] == "" && e.hostPrefixes[s.prompt] != ""
+}
+
+// fits reports whether the batch has a place for a new request, and the KV cache has blocks. Otherwise it waits (schedule
+// in v1/core/sched/scheduler.py, allocate_slots in v1/core/kv_cache_manager.py). The caller holds e.mu.
 func (e *engine) fits(s *sequence) bool {
+	if e.maxRunning > 0 && e.running-e.waiting >= e.maxRunning {
+		return false
+	}
 	return e.heldTokens == 0 || // A request always fits into an empty cache.
 		e.kvTokens == 0 || // An encoder has no KV cache.
 		e.heldTokens+s.promptTokens <= e.kvTokens

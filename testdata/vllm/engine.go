@@ -26,6 +26,7 @@ type engine struct {
 	maxModelLen int64
 	ranks       []*rank
 	size        footprint
+	maxRunning  int    // --max-num-seqs
 	kvTokens    int    // capacity of the KV cache
 	extension   string // the module of --worker-extension-cls
 
@@ -57,6 +58,7 @@ type engine struct {
 	waiting      int               // number of admitted requests that wait for KV blocks
 	heldTokens   int               // tokens that requests hold in the KV cache
 	stats        cacheStats
+	loading      int // waiting requests that hold blocks for a load from the host cache
 
 	copiesOnce    bool // gpupool's extension is on
 	copyIsCurrent bool // the weights have not been loaded since they were copied to the host
@@ -131,6 +133,7 @@ func (e *engine) sleep(level int, mode string, resetConnector bool) error {
 		return errors.New("CUDA error: an illegal memory access was encountered")
 	}
 	var running int
+	var refused bool
 	var tags []string // the memory that this call releases
 	e.update(func() {
 		e.pause = mode
@@ -140,6 +143,9 @@ func (e *engine) sleep(level int, mode string, resetConnector bool) error {
 		}
 		for mode == "wait" && e.running > 0 {
 			e.changed.Wait()
+		}
+		if refused = mode == "keep" && e.loading > 0; refused {
+			return
 		}
 		if level > 0 && !slices.Contains(e.unmapped, "weights") {
 			tags = slices.DeleteFunc([]string{"weights", "kv_cache"}, func(tag string) bool { return slices.Contains(e.unmapped, tag) })
@@ -154,6 +160,10 @@ func (e *engine) sleep(level int, mode string, resetConnector bool) error {
 			}
 		}
 	})
+	if refused { // It stays paused (reset_prefix_cache in v1/core/sched/scheduler.py).
+		e.record("refusal", fmt.Sprintf("running=%d", running))
+		return errors.New("Failed to reset KV cache even when all the running requests are preempted and moved to the waiting queue") //nolint:staticcheck // vLLM's wording
+	}
 	if level < 2 {
 		e.transfer(true /* toHost */) // Wait as long as copying the weights would take.
 	} else if tags != nil { // An earlier copy is freed (_put_to_sleep in device_allocator/cumem.py of 0.36).

@@ -79,6 +79,7 @@ func (e *engine) admit(ctx context.Context, s *sequence) (leave func(), admitted
 		admitted = e.pause == "" || e.pause == "keep"
 		if admitted {
 			e.running++
+			e.waiting++
 		}
 	})
 	if !admitted {
@@ -87,9 +88,15 @@ func (e *engine) admit(ctx context.Context, s *sequence) (leave func(), admitted
 	// An empty update wakes all waiters on e.changed, so that this request notices its cancellation.
 	stop := context.AfterFunc(ctx, func() { e.update(func() {}) })
 	e.update(func() {
-		e.waiting++
+		loads := e.loadsAsynchronously(s)
+		if loads {
+			e.loading++
+		}
 		for !e.fits(s) && ctx.Err() == nil {
 			e.changed.Wait()
+		}
+		if loads {
+			e.loading--
 		}
 		e.waiting--
 		e.countLookup(s)

@@ -239,6 +239,7 @@ func (e *engine) checkStateBlocks(available int64) error {
 		fallback = "1024"
 	}
 	sequences, err := parseSize(e.opts.text("--max-num-seqs", fallback))
+	e.maxRunning = int(sequences)
 	if block := e.model.stateBlockBytes(e.opts); block > 0 && sequences > available/block && !e.opts.enabled("--enforce-eager") {
 		return fmt.Errorf("ValueError: max_num_seqs (%d) exceeds available Mamba cache blocks (%d). "+
 			"Please lower max_num_seqs to at most %[2]d or increase gpu_memory_utilization", sequences, available/block)

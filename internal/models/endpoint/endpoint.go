@@ -318,7 +318,7 @@ func (e *Endpoint) stepAt(at work.Time, ev schedule.Event) {
 		switch c := c.(type) {
 		case schedule.SetEngineState:
 			if l := e.workers[c.Worker]; l != nil {
-				if c.State == schedule.Awake {
+				if c.State == schedule.Awake && !statusOf(l.report, c.EngineName).SleepRefused {
 					e.switches++
 				}
 				l.applyCommand(c)

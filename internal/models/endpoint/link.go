@@ -175,7 +175,7 @@ func (l *workerLink) sendDesiredState() {
 			s.StateRevision = desired.Revision
 		}
 		if s.State != schedule.Cold {
-			s.Adapters = s.wantedAdapters(desired.Revision)
+			s.Adapters, s.MayRefuseSleep = s.wantedAdapters(desired.Revision), true
 			desired.Engines = append(desired.Engines, s.Engine)
 		}
 	}

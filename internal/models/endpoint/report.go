@@ -240,6 +240,7 @@ func (l *workerLink) engineEvent(s protocol.Status) schedule.EngineObserved {
 		NeedKVMiB:   s.NeedKVMiB,
 
 		SwitchFailure: s.SwitchFailure,
+		SleepRefused:  s.SleepRefused,
 	}
 	if m := l.e.models[s.ReplicaName]; l.report.ProtocolVersion == 0 && m != nil {
 		ev.CanSleep = m.Memory.CanSleep

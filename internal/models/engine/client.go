@@ -4,9 +4,11 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"net/http"
+	"strings"
 	"time"
 )
 
@@ -81,6 +83,18 @@ func (c *Client) do(ctx context.Context, method, path string, body []byte) ([]by
 		err = &StatusError{Request: method + " " + path, Status: resp.StatusCode, Body: string(bytes.TrimSpace(b))}
 	}
 	return b, err
+}
+
+// resumeIfRefused takes the outcome of a sleep. If that has the engine's words for a refusal, it posts to the path that
+// resumes the engine, and returns ErrSleepRefused.
+func (c *Client) resumeIfRefused(ctx context.Context, sleepErr error, words, resumePath string) error {
+	if status, ok := errors.AsType[*StatusError](sleepErr); !ok || !strings.Contains(status.Body, words) {
+		return sleepErr
+	}
+	if err := c.post(ctx, resumePath, struct{}{}, nil); err != nil {
+		return fmt.Errorf("%w, and then: %w", sleepErr, err)
+	}
+	return fmt.Errorf("%w: %w", ErrSleepRefused, sleepErr)
 }
 
 // models lists the names that the engine serves, or none if it does not say.

@@ -10,6 +10,7 @@ package engine
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"path/filepath"
 	"strconv"
@@ -104,6 +105,9 @@ type Kind struct {
 
 // Switch puts an engine to sleep, or wakes it.
 type Switch func(ctx context.Context, c *Client, abilities Abilities) error
+
+// ErrSleepRefused says that an engine cannot sleep with the requests that it has now. It goes on serving them.
+var ErrSleepRefused = errors.New("it refuses to sleep")
 
 // Dialect lists an engine's deviations from OpenAI's API that the gateway compensates for.
 type Dialect struct {

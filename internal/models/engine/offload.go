@@ -6,8 +6,6 @@ import (
 	"fmt"
 	"regexp"
 	"slices"
-	"strings"
-	"time"
 
 	"github.com/gpupool/gpupool/internal/fsutil"
 )
@@ -24,8 +22,10 @@ const (
 	// vllmOffloadConfig takes the size in bytes for all ranks together (v1/kv_offload/cpu/spec.py). It overrides
 	// three of vLLM's defaults:
 	//   - Generated tokens are kept too, because they are part of the next turn's prompt.
-	//   - Loads are synchronous, because an asynchronous one can fail a sleep (see sleepVLLM).
-	//   - Blocks that cannot be loaded are recomputed, so that their request does not fail.
+	//   - Loads are synchronous, because an asynchronous one can fail a sleep (see trySleepVLLM). vLLM ignores this for
+	//     models with recurrent layers (offloading/state.py).
+	//   - Blocks whose asynchronous load fails are recomputed, so that their request does not fail. A synchronous load
+	//     that cannot be submitted ends the engine instead (start_kv_transfers in offloading/worker.py).
 	vllmOffloadConfig = `{"kv_connector":"OffloadingConnector","kv_role":"kv_both","kv_load_failure_policy":"recompute",` +
 		`"kv_connector_extra_config":{"cpu_bytes_to_use":%[1]d,"offload_prompt_only":false,"sync_load_budget_bytes":%[1]d}}`
 
@@ -77,28 +77,21 @@ func freeSharedMemoryMiB() int64 {
 	return int64(fsutil.FreeBytes("/dev/shm")) >> 20 // A host without it has none free.
 }
 
-// sleepVLLM puts the engine to sleep; the argument true tells sleepOrWakeVLLM that it should end up asleep. The host
-// cache is kept, whether gpupool or the user configured it. Releases that lack reset_connector ignore it.
-//
-// A request that loads from that cache asynchronously holds blocks that a sleep cannot free. The sleep then fails, and
-// leaves the engine paused on its GPU (reset_prefix_cache in v1/core/sched/scheduler.py). Resuming lets the load
-// finish. Each failure makes the running requests load again, so the wait must grow.
+// sleepVLLM puts the engine to sleep. With requests in flight it keeps the host cache, whether gpupool or the user
+// configured that. Releases that lack reset_connector ignore it.
 func sleepVLLM(ctx context.Context, c *Client, abilities Abilities) error {
 	if !abilities.CanSleepMidRequest {
-		return sleepOrWakeVLLM(ctx, c, "/sleep?level=1", true)
+		return trySleepVLLM(ctx, c, "/sleep?level=1")
 	}
-	for wait := 200 * time.Millisecond; ; wait *= 2 {
-		err := sleepOrWakeVLLM(ctx, c, "/sleep?level=1&reset_connector=false&mode=keep", true)
-		if err == nil || !strings.Contains(err.Error(), "Failed to reset KV cache") {
-			return err
-		}
-		if c.post(ctx, "/wake_up", nil, nil) != nil { // Resume, so that the load can finish before the next attempt.
-			return err
-		}
-		select {
-		case <-ctx.Done():
-			return err
-		case <-time.After(wait):
-		}
-	}
+	return trySleepVLLM(ctx, c, "/sleep?level=1&reset_connector=false&mode=keep")
+}
+
+// trySleepVLLM posts a sleep request, and resumes the engine if it refuses.
+//
+// A request that loads from the host cache asynchronously holds blocks that a sleep cannot free, until it runs. The sleep
+// then fails, and leaves the engine paused on its GPU (reset_prefix_cache in v1/core/sched/scheduler.py).
+func trySleepVLLM(ctx context.Context, c *Client, path string) error {
+	const wantAsleep = true
+	err := sleepOrWakeVLLM(ctx, c, path, wantAsleep)
+	return c.resumeIfRefused(ctx, err, "Failed to reset KV cache", "/wake_up")
 }

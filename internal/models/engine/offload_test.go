@@ -99,7 +99,7 @@ func TestOffloadRejected(t *testing.T) {
 func TestSleepResumesAnUnfinishedLoad(t *testing.T) {
 	const sleep = "/sleep?level=1&reset_connector=false&mode=keep "
 	for failure, want := range map[string]string{
-		"Call to sleep method failed: Failed to reset KV cache": sleep + "/wake_up " + sleep + "/is_sleeping ",
+		"Call to sleep method failed: Failed to reset KV cache": sleep + "/wake_up ",
 		"Call to sleep method failed: CUDA error":               sleep,
 	} {
 		calls := make(chan string, 10)
@@ -116,7 +116,7 @@ func TestSleepResumesAnUnfinishedLoad(t *testing.T) {
 		for len(calls) > 0 {
 			got.WriteString(<-calls)
 		}
-		if got.String() != want || (err != nil) != (want == sleep) {
+		if got.String() != want || err == nil || errors.Is(err, ErrSleepRefused) == (want == sleep) {
 			t.Errorf("%s: got %s and %v, want %s", failure, &got, err, want)
 		}
 	}

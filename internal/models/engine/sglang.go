@@ -158,13 +158,17 @@ func inspectSGLang(ctx context.Context, c *Client, started Command) Abilities {
 	return abilities
 }
 
+// sleepSGLang resumes the engine if it refuses to release its memory. It does so while a request waits for its grammar to
+// compile, and a paused engine never takes requests off that queue (is_fully_idle in srt/managers/scheduler.py).
 func sleepSGLang(ctx context.Context, c *Client, abilities Abilities) error {
-	if abilities.CanSleepMidRequest {
-		if err := c.post(ctx, "/pause_generation", map[string]string{"mode": "retract"}, nil); err != nil {
-			return err
-		}
+	if !abilities.CanSleepMidRequest {
+		return c.post(ctx, "/release_memory_occupation", struct{}{}, nil)
 	}
-	return c.post(ctx, "/release_memory_occupation", struct{}{}, nil)
+	if err := c.post(ctx, "/pause_generation", map[string]string{"mode": "retract"}, nil); err != nil {
+		return err
+	}
+	err := c.post(ctx, "/release_memory_occupation", struct{}{}, nil)
+	return c.resumeIfRefused(ctx, err, "requests are still running or queued", "/continue_generation")
 }
 
 func wakeSGLang(ctx context.Context, c *Client, abilities Abilities) error {

@@ -54,7 +54,7 @@ func vLLM() Kind {
 		Sleep:                sleepVLLM,
 		// Level 2 also frees the copy of an earlier sleep (_put_to_sleep in device_allocator/cumem.py).
 		SleepToDisk: func(ctx context.Context, c *Client, _ Abilities) error {
-			return sleepOrWakeVLLM(ctx, c, "/sleep?level=2&reset_connector=false&mode=keep", true)
+			return trySleepVLLM(ctx, c, "/sleep?level=2&reset_connector=false&mode=keep")
 		},
 		WakeWeights: func(ctx context.Context, c *Client, _ Abilities) error {
 			return c.post(ctx, "/wake_up?tags=weights", nil, nil)

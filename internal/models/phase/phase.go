@@ -63,7 +63,7 @@ var successors = [...][]Phase{
 	Suspending:    {Starting, Suspended, Sleeping}, // Its start may complete before the worker can freeze it.
 	Suspended:     {Starting},
 	Serving:       {Starting, FallingAsleep, Discarding},
-	FallingAsleep: {Sleeping},
+	FallingAsleep: {Sleeping, Serving}, // It may refuse to sleep.
 	Discarding:    {Sleeping, Serving},
 	Sleeping:      {Waking},
 	Waking:        {Starting, Serving},

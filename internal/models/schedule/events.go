@@ -203,6 +203,8 @@ type (
 		Suspended bool // it is asleep with its start incomplete
 		Unproven  bool // it has not answered a probe
 
+		SleepRefused bool // it was told to sleep, and stays awake because it could not pause its requests
+
 		GPUMiB  int64 // held now on each device
 		HostMiB int64
 		KVMiB   int64 // the size that its KV cache was given

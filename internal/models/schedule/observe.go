@@ -32,6 +32,9 @@ func (s *Scheduler) observe(ev EngineObserved) {
 	case ev.State == Cold: // It was told to stop, or to sleep and could not.
 		s.stop(e, e.reason)
 		s.removeEngine(e, e.reason)
+	case ev.SleepRefused && e.Phase() == phase.FallingAsleep: // The next cycle has it finish its requests instead.
+		e.CanSleepMidRequest = false
+		s.command(e, phase.Serving, because(Requested, "it refused to sleep with %d requests in flight", len(e.requests)), "")
 	case ev.State == e.Desired():
 		s.restartIfSqueezed(e, ev)
 		if e.State() != e.Desired() {

@@ -128,6 +128,11 @@ func (w *world) directive(d *datadriven.TestData) error {
 		}
 	case "fail": // WORKER MODEL [oom] [kv=GiB] [permanent]
 		w.report(EngineObserved{Worker: WorkerID(id(0)), EngineName: strings.ReplaceAll(args[1], "/", "\t"), State: Cold, Failure: "exit code 1", Permanent: o.has("permanent"), OutOfMemory: o.has("oom"), NeedKVMiB: o.number("kv", 0) << 10})
+	case "refuse": // WORKER MODEL, which is being paused
+		e := w.workers[WorkerID(id(0))].engines[args[1]]
+		w.cancel(WorkerID(id(0)), args[1])
+		e.want, e.CanSleepMidRequest = Awake, false
+		w.report(EngineObserved{Worker: WorkerID(id(0)), EngineName: args[1], State: Awake, SleepRefused: true})
 	case "hang": // No change that is under way is ever reported.
 		w.pending = nil
 	case "reasons": // From here on, transitions are logged.

@@ -51,7 +51,9 @@ type mockEngine struct {
 	cached   string // the weights that filled the prefix cache
 	asleep   bool
 	paused   bool
+	stuck    bool // paused by a sleep that it refused
 	requests int
+	refusals int // further sleeps that it refuses while it has requests
 	adapters map[string]string
 }
 
@@ -248,6 +250,8 @@ func (m *mockEngine) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		fmt.Fprintf(w, `{"choices":[{"text":%q}]}`, m.cached+m.adapters[cmp.Or(body.Path, body.Model)])
 	case "/begin": // the test's own: a request that stays in flight
 		m.requests++
+	case "/refuse": // as if that many attempts met a host load or a new grammar
+		m.refusals, _ = strconv.Atoi(r.URL.RawQuery)
 	case "/end":
 		m.requests--
 	case "/corrupt":
@@ -274,12 +278,17 @@ func (m *mockEngine) serveSleep(w http.ResponseWriter, r *http.Request, mode str
 	case "/is_sleeping":
 		fmt.Fprintf(w, `{"is_sleeping":%t}`, m.asleep)
 	case "/pause_generation", "/continue_generation": // sglang/srt/managers/scheduler.py
+		m.stuck = m.stuck && mode == "retract"
 		if m.paused = mode == "retract"; m.asleep {
 			die("SGLang ran without its weights")
 		}
 	case "/sleep", "/release_memory_occupation": // vllm/v1/engine/core.py: any other mode aborts requests
 		if kept := m.paused || r.URL.Query().Get("mode") == "keep"; m.requests > 0 && (!kept || !modern) {
 			die("requests were lost")
+		}
+		if m.refusals > 0 && m.requests > 0 {
+			m.refuseSleep(w)
+			return
 		}
 		if m.fault == "dies sleeping" { // SGLang issue 24697
 			die("CUDA error: an illegal memory access was encountered")
@@ -294,8 +303,24 @@ func (m *mockEngine) serveSleep(w http.ResponseWriter, r *http.Request, mode str
 			http.Error(w, "Internal Server Error", http.StatusInternalServerError)
 			return
 		}
+		m.stuck = m.stuck && m.kind == "sglang"
 		m.hold(false)
 	default:
 		http.NotFound(w, r)
 	}
+}
+
+// refuseSleep keeps the engine's memory, and leaves it paused. The cause passes only while the engine runs.
+func (m *mockEngine) refuseSleep(w http.ResponseWriter) {
+	if m.stuck {
+		die("it was not resumed after its refusal")
+	}
+	m.refusals--
+	m.stuck = true
+	if m.kind == "sglang" { // release_memory_occupation in sglang/srt/managers/scheduler_components/weight_updater.py
+		http.Error(w, `{"error":{"message":"Memory was not released because requests are still running or queued."}}`, http.StatusBadRequest)
+		return
+	}
+	// reset_prefix_cache in vllm/v1/core/sched/scheduler.py
+	http.Error(w, "Call to sleep method failed: Failed to reset KV cache even when all the running requests are preempted", http.StatusInternalServerError)
 }

@@ -54,6 +54,8 @@ type processState struct {
 	triedLoader    string // see protocol.Engine.TryLoader; from that wake until the next sleep
 	wakesSinceLoad int    // from host memory, since it last read its weights
 
+	refusedRevision uint64 // the Engine.StateRevision of a sleep that it refused; 0 once it has slept
+
 	inferredMiB map[inferredKey]int64 // see infer.go
 
 	answer         engine.Answer // to the probe, before any sleep; see verify.go
@@ -148,7 +150,7 @@ func (w *worker) reconcile(r *replica) {
 		w.resumeAndAwaitReady(r)
 	case current == phase.Sleeping && want == schedule.Awake:
 		w.wake(r)
-	case current == phase.Serving && want == schedule.Asleep:
+	case current == phase.Serving && want == schedule.Asleep && !r.refusesSleep():
 		w.sleep(r)
 	case current == phase.Serving:
 		w.syncAdapters(r)
@@ -295,7 +297,8 @@ func (w *worker) status(r *replica) protocol.Status {
 		s.Version, s.CanReloadWeights = r.abilities.Version, r.abilities.CanReloadWeights
 		s.RoundsUpPinnedMemory = r.roundsUpPinnedMemory
 		s.CanSleep = w.o.FakeGPUs || r.abilities.CanSleep || w.canCheckpoint(r)
-		s.CanSleepMidRequest = w.o.FakeGPUs || r.abilities.CanSleepMidRequest
+		s.CanSleepMidRequest = w.o.FakeGPUs || r.abilities.CanSleepMidRequest && r.refusedRevision == 0
+		s.SleepRefused = r.refusesSleep()
 		if !w.maySleep(r.want) {
 			s.CanSleep, s.CanSleepMidRequest, s.CanReloadWeights = false, false, false
 		}

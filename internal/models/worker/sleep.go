@@ -59,6 +59,7 @@ func (w *worker) sleeper(r *replica, toDisk bool) func(context.Context) error {
 	if toDisk {
 		sleep = p.kind.SleepToDisk
 	}
+	sleep = retryRefusals(p, sleep, r.mayRefuseSleep())
 	return func(ctx context.Context) error {
 		for _, gpu := range gpus {
 			gpu.RLock()
@@ -69,7 +70,7 @@ func (w *worker) sleeper(r *replica, toDisk bool) func(context.Context) error {
 }
 
 func (w *worker) beginSleep(r *replica, freeGPU func(context.Context) error) {
-	adapterCalls := r.adapters.calls
+	adapterCalls, revision, mayRefuse := r.adapters.calls, r.want.StateRevision, r.mayRefuseSleep()
 	w.begin(r, operation{
 		to:              schedule.Asleep,
 		skipMemoryCheck: r.canSkipMemoryCheck(),
@@ -80,8 +81,16 @@ func (w *worker) beginSleep(r *replica, freeGPU func(context.Context) error) {
 			}
 			return freeGPU(ctx)
 		},
-		done: func() { r.StartSuspended = !r.ready }, // An engine that is not ready was frozen during its start.
-		failed: func(err error) { // stopping frees its memory too, so this is not a failure of the model
+		done: func() {
+			r.StartSuspended = !r.ready // An engine that is not ready was frozen during its start.
+			r.refusedRevision = 0
+		},
+		failed: func(err error) {
+			if mayRefuse && errors.Is(err, engine.ErrSleepRefused) {
+				r.refuseSleep(revision, err)
+				return
+			}
+			// Stopping frees its memory too, so this is not a failure of the model.
 			w.blameSleep(r, err)
 			w.stop(r, switchError{fmt.Errorf("the engine cannot sleep, so it is stopped: %w", err)})
 		},

@@ -31,17 +31,22 @@ func TestModelsThatNVMLDoesNotName(t *testing.T) {
 	}
 }
 
-// The model has the layers of Qwen3.5-9B.
-func TestHybridModelStartsBesideOthers(t *testing.T) {
-	hosttest.Long(t)
-	t.Parallel()
-	s, spec := newModelServer(t, 1, vllmTakesAll), modelfiletest.Qwen7B()
+// hybridModel has the layers of Qwen3.5-9B.
+func hybridModel() modelfiletest.Spec {
+	spec := modelfiletest.Qwen7B()
 	spec.Layers, spec.ModelType = 32, "qwen3_5"
 	spec.Config = map[string]any{
 		"layer_types":            slices.Repeat([]string{"linear_attention", "linear_attention", "linear_attention", "full_attention"}, 8),
 		"linear_num_value_heads": 32, "linear_num_key_heads": 16, "linear_key_head_dim": 128, "linear_value_head_dim": 128,
 		"linear_conv_kernel_dim": 4, "mamba_ssm_dtype": "float32",
 	}
+	return spec
+}
+
+func TestHybridModelStartsBesideOthers(t *testing.T) {
+	hosttest.Long(t)
+	t.Parallel()
+	s, spec := newModelServer(t, 1, vllmTakesAll), hybridModel()
 	e, failure := s.startStandIn(s.writeModel("plain", spec), "--kv-cache-memory-bytes", "8G")
 	e.kill()
 	unittest.Contains(t, "without gpupool", failure, "max_num_seqs (1024) exceeds")

@@ -145,6 +145,9 @@ type Engine struct {
 
 	// TryLoader names the loader for its next wake from disk. It is sent only after Status.CanTryLoader.
 	TryLoader string `json:"try_loader,omitempty"`
+
+	// MayRefuseSleep says that the server acts on Status.SleepRefused, which those of 0.7.0 and earlier do not.
+	MayRefuseSleep bool `json:"may_refuse_sleep,omitempty"`
 }
 
 // Download says how to get a model's files again. Workers of 0.7.0 and earlier ignore it.
@@ -315,6 +318,10 @@ type Status struct {
 
 	CanTryLoader  bool   `json:"tries_loader,omitempty"`   // see engine.Abilities
 	LoaderFailure string `json:"loader_failure,omitempty"` // why it does not use the fast loader that its command names
+
+	// SleepRefused says that it was told to sleep, and stays awake because it could not pause its requests. The worker
+	// tries again only at a later Engine.StateRevision.
+	SleepRefused bool `json:"sleep_refused,omitempty"`
 }
 
 // Phase returns the phase that the status encodes. A reload looks like a start.

@@ -70,6 +70,12 @@ var (
 	reportWithLoader = strings.Replace(reportWithKind, `"copy_once_failure":"w"`, `"copy_once_failure":"w","tries_loader":true,"loader_failure":"w"`, 1)
 )
 
+// Or those for pauses.
+var (
+	wantWithPauses   = strings.Replace(wantWithLoader, `"try_loader":"l"`, `"try_loader":"l","may_refuse_sleep":true`, 1)
+	reportWithPauses = strings.Replace(reportWithLoader, `"loader_failure":"w"`, `"loader_failure":"w","sleep_refused":true`, 1)
+)
+
 func TestEncodedForm(t *testing.T) {
 	for _, c := range []struct {
 		line    string
@@ -83,7 +89,8 @@ func TestEncodedForm(t *testing.T) {
 		{want4, &DesiredState{}, false}, {report4, &Report{}, false},
 		{wantWithTerm, &DesiredState{}, false}, {reportWithTerm, &Report{}, false},
 		{wantWithKind, &DesiredState{}, false}, {reportWithKind, &Report{}, false},
-		{wantWithLoader, &DesiredState{}, true}, {reportWithLoader, &Report{}, true},
+		{wantWithLoader, &DesiredState{}, false}, {reportWithLoader, &Report{}, false},
+		{wantWithPauses, &DesiredState{}, true}, {reportWithPauses, &Report{}, true},
 		{`{"usage":"m","kv":0.5,"waiting":1,"queries":3,"hits":2}`, &Usage{}, true},
 	} {
 		if err := json.Unmarshal([]byte(c.line), c.message); err != nil {

@@ -1,0 +1,57 @@
+package worker
+
+import (
+	"testing"
+
+	"github.com/gpupool/gpupool/internal/models/worker/protocol"
+	"github.com/gpupool/gpupool/internal/site/unittest"
+)
+
+// refusing starts an engine that has a request, and refuses that many sleeps.
+func refusing(t *testing.T, kind, times string) (*harness, protocol.Engine, protocol.Status) {
+	t.Parallel()
+	h, e := newHarness(t, Options{}), mock(kind, "m")
+	s := h.move(e, awake)
+	h.poke(s, "/begin")
+	h.poke(s, "/refuse?"+times)
+	e.Busy, e.MayRefuseSleep = true, true
+	return h, e, s
+}
+
+func TestRefusedSleepIsRepeated(t *testing.T) {
+	for _, kind := range []string{"vllm", "sglang"} {
+		t.Run(kind, func(t *testing.T) {
+			h, e, s := refusing(t, kind, "2")
+			unittest.Equal(t, "port", h.move(e, asleep).Port, s.Port)
+		})
+	}
+}
+
+func TestLastingRefusalLeavesTheEngineAwake(t *testing.T) {
+	for _, kind := range []string{"vllm", "sglang"} {
+		t.Run(kind, func(t *testing.T) {
+			h, e, first := refusing(t, kind, "1000")
+			h.want(as(e, asleep))
+			s := h.await("m", func(s protocol.Status) bool { return s.SleepRefused })
+			unittest.Equal(t, "awake", at(awake)(s), true)
+			s = h.move(e, awake)
+			unittest.Equal(t, "refused, pauses", []bool{s.SleepRefused, s.CanSleepMidRequest}, []bool{false, false})
+
+			h.poke(s, "/end")
+			e.Busy = false
+			s = h.move(e, asleep)
+			if s.Port != first.Port || !s.CanSleepMidRequest {
+				t.Errorf("got %+v, want the same engine, which may be paused again", s)
+			}
+		})
+	}
+}
+
+func TestRefusalUnderAnEarlierServerWaitsForTheRequests(t *testing.T) {
+	h, e, s := refusing(t, "sglang", "1000")
+	e.MayRefuseSleep = false
+	h.want(as(e, asleep))
+	h.awaitLog("GET /v1/loads", 2)
+	h.poke(s, "/end")
+	unittest.Equal(t, "port", h.await("m", at(asleep)).Port, s.Port)
+}
