@@ -230,6 +230,10 @@ func (m *mockEngine) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	case "/reset_prefix_cache":
 		m.cached = map[string]string{"reloads garbage": "garbage"}[m.fault]
 	case "/score":
+		if m.fault != "reranks" {
+			http.NotFound(w, r)
+			return
+		}
 		fmt.Fprint(w, `{"data":[{"score":0.5}]}`)
 	case "/completions":
 		if m.fault == "reranks" { // vllm/entrypoints/launchers/api_server/routers.py has the routes of its tasks only.
