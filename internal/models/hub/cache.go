@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -78,7 +79,7 @@ func (e Entry) IsUsedBy(paths, repos []string) bool {
 		case !isRepo(at.Repo):
 			return false
 		case at.Blob != "":
-			return slices.ContainsFunc(e.files, func(f cachedFile) bool { return f.blob == at.Blob })
+			return e.hasBlob(at.Blob)
 		case at.Commit == "":
 			return true
 		}
@@ -89,64 +90,99 @@ func (e Entry) IsUsedBy(paths, repos []string) bool {
 
 // Scan lists the entries of a cache. It leaves out what it cannot read.
 func Scan(cache string) (all []Entry) {
-	repos, _ := os.ReadDir(cache)
-	for _, repo := range repos {
-		if at, ok := Locate(filepath.Join(cache, repo.Name())); ok {
-			entries, _ := scanRepo(at)
+	dirs, _ := os.ReadDir(cache)
+	for _, dir := range dirs {
+		at, isRepo := Locate(filepath.Join(cache, dir.Name()))
+		if !isRepo {
+			continue
+		}
+		if repo, err := os.OpenRoot(RepoDir(at.Cache, at.Repo)); err == nil {
+			entries, _ := scanRepo(repo, at)
 			all = append(all, entries...)
+			_ = repo.Close() // It was only read.
 		}
 	}
 	return all
 }
 
 // scanRepo returns an error if it could not see every link.
-func scanRepo(at Location) (all []Entry, err error) {
-	repo := RepoDir(at.Cache, at.Repo)
-	links := map[string][]string{} // by blob
-	snapshots := filepath.Join(repo, "snapshots")
-	err = filepath.WalkDir(snapshots, func(path string, _ fs.DirEntry, err error) error {
-		if target, notLink := os.Readlink(path); notLink == nil {
-			links[filepath.Base(target)] = append(links[filepath.Base(target)], strings.TrimPrefix(path, snapshots+"/"))
-		}
-		if errors.Is(err, fs.ErrNotExist) {
-			return nil
-		}
-		return err
-	})
-	add := func(at Location, f cachedFile) {
+func scanRepo(repo *os.Root, at Location) (all []Entry, err error) {
+	names, err := snapshotFiles(repo)
+	add := func(f cachedFile) {
+		commit, name, _ := strings.Cut(f.link, "/")
+		at := Location{Cache: at.Cache, Repo: at.Repo, Commit: commit, Name: variantOf(name)}
 		i := slices.IndexFunc(all, func(e Entry) bool { return e.Location == at })
 		if i < 0 {
-			i, all = len(all), append(all, Entry{Location: at, Unfinished: at.Commit == ""})
+			i, all = len(all), append(all, Entry{Location: at, Unfinished: commit == ""})
 		}
-		if e := &all[i]; !slices.ContainsFunc(e.files, func(x cachedFile) bool { return x.blob == f.blob }) {
-			if e.Bytes += f.bytes; f.own {
-				e.OwnBytes += f.bytes
-			}
-		}
-		all[i].files = append(all[i].files, f)
+		all[i].add(f)
 	}
-	blobs, _ := os.ReadDir(filepath.Join(repo, "blobs"))
+	blobs, _ := fs.ReadDir(repo.FS(), "blobs")
 	for _, blob := range blobs {
 		info, statErr := blob.Info()
 		if statErr != nil || !info.Mode().IsRegular() {
 			continue
 		}
 		f := cachedFile{blob: blob.Name(), bytes: info.Size()}
-		f.own = err == nil && isOwn(repo, info, links[f.blob])
-		if links[f.blob] == nil {
-			add(at, f)
+		f.own = err == nil && isOwn(repo, info, names[f.blob])
+		if names[f.blob] == nil {
+			add(f)
 		}
-		for _, f.link = range links[f.blob] {
-			commit, name, _ := strings.Cut(f.link, "/")
-			add(Location{Cache: at.Cache, Repo: at.Repo, Commit: commit, Name: variantOf(name)}, f)
+		for _, f.link = range names[f.blob] {
+			add(f)
+		}
+		delete(names, f.blob)
+	}
+	// The content of the remaining files is among the cache's shared blobs, or in the snapshot itself. gpupool puts none there.
+	for _, blob := range slices.Sorted(maps.Keys(names)) {
+		for _, name := range names[blob] {
+			if info, err := os.Stat(filepath.Join(repo.Name(), "snapshots", name)); err == nil && info.Mode().IsRegular() {
+				add(cachedFile{link: name, blob: blob, bytes: info.Size()})
+			}
 		}
 	}
 	slices.SortFunc(all, func(a, b Entry) int { return cmp.Or(cmp.Compare(a.Commit, b.Commit), cmp.Compare(a.Name, b.Name)) })
 	return all, err
 }
 
+// snapshotFiles lists the files of all snapshots as COMMIT/NAME, by the blob that they link to. A file that is no link,
+// as with HF_HUB_DISABLE_SYMLINKS, is listed under its own name.
+func snapshotFiles(repo *os.Root) (map[string][]string, error) {
+	names := map[string][]string{}
+	err := fs.WalkDir(repo.FS(), "snapshots", func(path string, d fs.DirEntry, err error) error {
+		if errors.Is(err, fs.ErrNotExist) {
+			return nil
+		} else if err != nil || d.IsDir() {
+			return err
+		}
+		name := strings.TrimPrefix(path, "snapshots/")
+		if target, notLink := repo.Readlink(path); notLink == nil {
+			names[filepath.Base(target)] = append(names[filepath.Base(target)], name)
+		} else if strings.Contains(name, "/") { // A file outside a commit is a stray, such as .DS_Store.
+			names[name] = []string{name}
+		}
+		return nil
+	})
+	return names, err
+}
+
+// add counts a blob once, however many names it has.
+func (e *Entry) add(f cachedFile) {
+	if !e.hasBlob(f.blob) {
+		e.Bytes += f.bytes
+		if f.own {
+			e.OwnBytes += f.bytes
+		}
+	}
+	e.files = append(e.files, f)
+}
+
+func (e Entry) hasBlob(name string) bool {
+	return slices.ContainsFunc(e.files, func(f cachedFile) bool { return f.blob == name })
+}
+
 // isOwn reports whether gpupool downloaded a blob, and made all links to it.
-func isOwn(repo string, blob fs.FileInfo, links []string) bool {
+func isOwn(repo *os.Root, blob fs.FileInfo, links []string) bool {
 	hash, isPartial := strings.CutSuffix(blob.Name(), partialSuffix)
 	r, ok := readReceipt(repo, hash)
 	isForeign := func(link string) bool { return !slices.Contains(r.Links, link) }

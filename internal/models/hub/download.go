@@ -14,6 +14,7 @@ import (
 	"net/url"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"syscall"
@@ -117,9 +118,30 @@ func (r *Repo) ReadPrefix(ctx context.Context, f File, n int64) ([]byte, error) 
 	return head.Bytes(), err
 }
 
+func (r *Repo) snapshot(cache string) string {
+	return filepath.Join(RepoDir(cache, r.ID), "snapshots", r.Commit)
+}
+
+// absent returns the files that the snapshot lacks. As for huggingface_hub, a file that is there is complete, wherever its
+// content is.
+func (r *Repo) absent(files []File, cache string) []File {
+	return slices.DeleteFunc(slices.Clone(files), func(f File) bool {
+		_, err := os.Stat(filepath.Join(r.snapshot(cache), f.Name))
+		return err == nil
+	})
+}
+
+// CheckCache fails if Download would have to write where it must not.
+func (r *Repo) CheckCache(files []File, cache string) error {
+	if len(r.absent(files, cache)) == 0 {
+		return nil
+	}
+	return CheckWritable(cache, r.ID)
+}
+
 // MissingBytes returns how many bytes of the files are not in the cache yet.
 func (r *Repo) MissingBytes(files []File, cache string) (bytes int64) {
-	for _, f := range files {
+	for _, f := range r.absent(files, cache) {
 		blob := filepath.Join(RepoDir(cache, r.ID), "blobs", f.blob())
 		bytes += max(f.Size-sizeOf(blob)-sizeOf(blob+partialSuffix), 0)
 	}
@@ -142,34 +164,65 @@ const partialSuffix = ".incomplete"
 // The layout is that of huggingface_hub: blobs/HASH holds a file's content, snapshots/COMMIT/NAME is a symlink to it,
 // and refs/REVISION contains the commit.
 func (r *Repo) Download(ctx context.Context, files []File, cache string, progress io.Writer) (dir string, err error) {
-	const advice = "free some space, or set HF_HOME to a directory on another disk"
-	repo := RepoDir(cache, r.ID)
 	defer Hold(cache, r.ID)()
-	ref := filepath.Join(repo, "refs", r.Revision)
-	if err := errors.Join(os.MkdirAll(filepath.Join(repo, "blobs"), 0o755), os.MkdirAll(filepath.Dir(ref), 0o755)); err != nil { //nolint:gosec // Engines of other users read it.
-		return "", fmt.Errorf("cannot write to the cache %s, so set HF_HOME to another directory: %w", cache, err)
+	if files = r.absent(files, cache); len(files) == 0 {
+		_ = WriteRef(cache, r.ID, r.Revision, r.Commit) // The files can be used even if the cache is read-only.
+		return r.snapshot(cache), nil
 	}
+	if err := CheckWritable(cache, r.ID); err != nil {
+		return "", err
+	}
+	if err = r.fetchAll(ctx, files, cache, progress); err == nil {
+		err = WriteRef(cache, r.ID, r.Revision, r.Commit)
+	}
+	if errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) {
+		err = fmt.Errorf("the disk of %s is full: %s", cache, fullDiskAdvice)
+	}
+	return r.snapshot(cache), err
+}
+
+const fullDiskAdvice = "free some space, or set HF_HOME to a directory on another disk"
+
+func (r *Repo) fetchAll(ctx context.Context, files []File, cache string, progress io.Writer) error {
+	dir := RepoDir(cache, r.ID)
+	// hf cache ls calls a repository without the directory snapshots inconsistent, even while its first file arrives.
+	err := cmp.Or(os.MkdirAll(filepath.Join(dir, "blobs"), 0o755), os.MkdirAll(filepath.Join(dir, "snapshots"), 0o755)) //nolint:gosec // Engines of other users read it.
+	if err != nil {
+		return fmt.Errorf("cannot write to the cache %s, so set HF_HOME to another directory: %w", cache, err)
+	}
+	repo, err := os.OpenRoot(dir)
+	if err != nil {
+		return err
+	}
+	defer repo.Close()
 	var disk syscall.Statfs_t
 	missing := float64(r.MissingBytes(files, cache))
-	freeIsKnown := syscall.Statfs(repo, &disk) == nil
+	freeIsKnown := syscall.Statfs(dir, &disk) == nil
 	free := float64(disk.Bavail) * float64(disk.Bsize)
 	if freeIsKnown && missing > free {
-		return "", fmt.Errorf("%s needs %.2f GiB more, and %s has %.2f GiB free: %s", r.ID, missing/(1<<30), cache, free/(1<<30), advice)
+		return fmt.Errorf("%s needs %.2f GiB more, and %s has %.2f GiB free: %s", r.ID, missing/(1<<30), cache, free/(1<<30), fullDiskAdvice)
 	}
-	dir = filepath.Join(repo, "snapshots", r.Commit)
 	group, ctx := errgroup.WithContext(ctx)
 	group.SetLimit(4)
 	var receipts sync.Mutex
 	for _, f := range files {
 		group.Go(func() error { return r.fetchAndLink(ctx, f, repo, &receipts, progress) })
 	}
-	if err = group.Wait(); err == nil {
-		err = os.WriteFile(ref, []byte(r.Commit), 0o644) //nolint:gosec // as above
+	return group.Wait()
+}
+
+// WriteRef records that a revision of a repository in a cache is a commit.
+func WriteRef(cache, id, revision, commit string) error {
+	if err := CheckWritable(cache, id); err != nil {
+		return err
 	}
-	if errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) {
-		err = fmt.Errorf("the disk of %s is full: %s", cache, advice)
+	repo, err := os.OpenRoot(RepoDir(cache, id))
+	if err != nil {
+		return err
 	}
-	return dir, err
+	defer repo.Close()
+	ref := filepath.Join("refs", revision)
+	return cmp.Or(repo.MkdirAll(filepath.Dir(ref), 0o755), repo.WriteFile(ref, []byte(commit), 0o644))
 }
 
 func link(blob, path string) error {

@@ -76,7 +76,10 @@ type Begin func(program, cache string, missingBytes int64) (io.WriteCloser, erro
 // Download fetches a model or an adapter into the cache that env names, and returns its path.
 func (j *Job) Download(ctx context.Context, from hub.Source, env []string, log io.Writer, begin Begin) (string, error) {
 	cache, err := filepath.Abs(hub.Cache(env))
-	if err = cmp.Or(err, os.MkdirAll(hub.Cache(env), 0o755)); err != nil { //nolint:gosec // The engine may have another user.
+	if err == nil && (hub.Cache(env) == "" || hub.CheckWritable(cache, from.ID) == nil) { // Another user's cache may still be read.
+		err = os.MkdirAll(hub.Cache(env), 0o755) //nolint:gosec // The engine may have another user.
+	}
+	if err != nil {
 		return "", fmt.Errorf("cannot create the cache %q to download into: export HF_HOME=DIRECTORY (%w)", hub.Cache(env), err)
 	}
 
@@ -102,6 +105,9 @@ func (j *Job) Download(ctx context.Context, from hub.Source, env []string, log i
 	}
 
 	files := slices.Collect(maps.Values(chosen.Files)) // map order is irrelevant: they are fetched in parallel
+	if err := repo.CheckCache(files, cache); err != nil {
+		return "", err
+	}
 	progress, err := begin(j.Programs[kind.Name], cache, repo.MissingBytes(files, cache))
 	if err != nil {
 		return "", err
@@ -175,10 +181,21 @@ func MountedDir(path string, isGGUF bool) string {
 	return dir
 }
 
-// Mount adds the volume through which a container on this machine sees a model's files.
+// MountedDirs lists MountedDir, and the other parts of Hugging Face's caches that the model's files link to.
+func MountedDirs(path string, isGGUF bool) []string {
+	own, listed := MountedDir(path, isGGUF), path
+	if isGGUF {
+		listed = filepath.Dir(path)
+	}
+	isCovered := func(dir string) bool { return strings.HasPrefix(dir+"/", own+"/") }
+	return append([]string{own}, slices.DeleteFunc(hub.LinkedDirs(listed), isCovered)...)
+}
+
+// Mount adds the volumes through which a container on this machine sees a model's files.
 func Mount(spec *apitype.ModelSpec, files modelfile.Info) {
-	dir := MountedDir(files.Path, files.Format == modelfile.GGUF)
-	if !slices.Contains(spec.Volumes, dir+":ro") && !slices.Contains(spec.Volumes, dir) {
-		spec.Volumes = append(slices.Clip(spec.Volumes), dir+":ro")
+	for _, dir := range MountedDirs(files.Path, files.Format == modelfile.GGUF) {
+		if !slices.Contains(spec.Volumes, dir+":ro") && !slices.Contains(spec.Volumes, dir) {
+			spec.Volumes = append(slices.Clip(spec.Volumes), dir+":ro")
+		}
 	}
 }

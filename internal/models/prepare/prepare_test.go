@@ -3,16 +3,21 @@ package prepare
 import (
 	"errors"
 	"fmt"
+	"io"
 	"net/http"
+	"os"
+	"path/filepath"
 	"strings"
 	"sync/atomic"
 	"testing"
 
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/models/engine"
+	"github.com/gpupool/gpupool/internal/models/hub"
 	"github.com/gpupool/gpupool/internal/models/hub/hubtest"
 	"github.com/gpupool/gpupool/internal/models/modelfile"
 	"github.com/gpupool/gpupool/internal/models/modelfile/modelfiletest"
+	"github.com/gpupool/gpupool/internal/site/hosttest"
 	"github.com/gpupool/gpupool/internal/site/unittest"
 )
 
@@ -80,4 +85,36 @@ func TestMountCoversAllFilesOnce(t *testing.T) {
 		Mount(&spec, files)
 		unittest.Equal(t, files.Path, spec.Volumes, []string{want})
 	}
+}
+
+func TestMountFollowsLinksToSharedBlobs(t *testing.T) {
+	cache, own := t.TempDir(), t.TempDir()
+	snapshot := hubtest.WriteShared(t, cache, hubtest.Repo{"m.gguf": "a", "model.safetensors": "b"})
+	repo, blobs := hub.RepoDir(cache, "org/m")+":ro", cache+"/blobs:ro"
+	unittest.Equal(t, "links", errors.Join(os.Symlink(snapshot+"/m.gguf", own+"/m.gguf"), os.Symlink(t.TempDir(), own+"/other")), nil)
+	for _, c := range []struct {
+		files modelfile.Info
+		want  []string
+	}{
+		{modelfile.Info{Path: snapshot}, []string{repo, blobs}},
+		{modelfile.Info{Path: snapshot + "/m.gguf", Format: modelfile.GGUF}, []string{repo, blobs}},
+		{modelfile.Info{Path: own + "/m.gguf", Format: modelfile.GGUF}, []string{own + ":ro", blobs, repo}},
+	} {
+		var spec apitype.ModelSpec
+		Mount(&spec, c.files)
+		unittest.Equal(t, c.files.Path, spec.Volumes, c.want)
+	}
+}
+
+func TestRootCreatesNoCacheInAnotherUsersHome(t *testing.T) {
+	hosttest.RequireRoot(t, "give a directory to another user")
+	home := t.TempDir()
+	unittest.Equal(t, "chown", os.Chown(home, 4242, -1), nil)
+	env := hubtest.Serve(t, hubtest.Directory(t, modelfiletest.Write(t, t.TempDir(), modelfiletest.Tiny())))
+	var j Job
+	j.UseImage()
+	_, err := j.Download(t.Context(), hub.Source{ID: "org/m"}, append(env, "HF_HOME="+filepath.Join(home, "hf")), io.Discard, nil)
+	unittest.Contains(t, "download", err, "run this as that user")
+	left, _ := os.ReadDir(home)
+	unittest.Equal(t, "entries", len(left), 0)
 }

@@ -57,7 +57,7 @@ func (j *Job) fetch(ctx context.Context) (string, error) {
 	if err == nil {
 		_, snapshot, _ := strings.Cut(path, "/snapshots/")
 		j.Commit, _, _ = strings.Cut(snapshot, "/")
-		_ = os.WriteFile(filepath.Join(refs, j.Commit), []byte(j.Commit), 0o644) //nolint:gosec // Without it, the hub is asked again.
+		_ = hub.WriteRef(hub.Cache(env), from.ID, j.Commit, j.Commit) // Without it, the hub is asked again.
 	}
 	return path, err
 }
