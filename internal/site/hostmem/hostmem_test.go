@@ -17,6 +17,8 @@ func files(nameContent ...string) fs.FS {
 	return m
 }
 
+const v1, noV1Limit = "sys/fs/cgroup/memory/", "9223372036854771712\n"
+
 func TestAvailable(t *testing.T) {
 	const machine = "MemTotal: 102400000 kB\nMemFree: 1 kB\nMemAvailable: 51200000 kB\n" // 100000 and 50000 MiB
 	const group = "sys/fs/cgroup/gpupool/7/"
@@ -37,10 +39,12 @@ func TestAvailable(t *testing.T) {
 		"parent cgroup limit": {root: files("proc/meminfo", machine, "proc/7/cgroup", "0::/gpupool/7\n", group+"memory.max", "max\n", group+"memory.current", "1\n",
 			"sys/fs/cgroup/gpupool/memory.max", "2147483648\n", "sys/fs/cgroup/gpupool/memory.current", "1073741824\n"), mib: 1024, why: "/gpupool has 1024 MiB left"},
 		"a limit above host memory": {root: files("proc/meminfo", machine, "proc/7/cgroup", "0::/gpupool/7\n", group+"memory.max", "1073741824000\n", group+"memory.current", "0\n"), mib: 45000},
-		"cgroup v1":                 {root: files("proc/meminfo", machine, "proc/7/cgroup", "4:memory:/gpupool/7\n", group+"memory.max", "1\n", group+"memory.current", "0\n"), mib: 45000},
-		"no MemAvailable":           {root: files("proc/meminfo", "MemTotal: 4096000 kB\n"), err: "MemAvailable"},
-		"no meminfo":                {root: files(), err: "/proc/meminfo cannot be read"},
-		"an ended process":          {root: files("proc/meminfo", machine), err: "cgroup of process 7 cannot be read"},
+		"cgroup v1": {root: files("proc/meminfo", machine, "proc/7/cgroup", "5:cpu,cpuacct:/\n4:memory:/a\n0::/\n", v1+"a/memory.limit_in_bytes", "4294967296\n",
+			v1+"a/memory.usage_in_bytes", "3221225472\n", v1+"a/memory.stat", "inactive_file 1\ntotal_inactive_file 1073741824\n"), mib: 2048, why: "/a has 2048 MiB left of its limit of 4096"},
+		"v1 without a limit": {root: files("proc/meminfo", machine, "proc/7/cgroup", "4:memory:/\n", v1+"memory.limit_in_bytes", noV1Limit, v1+"memory.usage_in_bytes", "1"), mib: 45000},
+		"no MemAvailable":    {root: files("proc/meminfo", "MemTotal: 4096000 kB\n"), err: "MemAvailable"},
+		"no meminfo":         {root: files(), err: "/proc/meminfo cannot be read"},
+		"an ended process":   {root: files("proc/meminfo", machine), err: "cgroup of process 7 cannot be read"},
 	} {
 		mib, why, err := Available(c.root, 7)
 		if c.err != "" {
@@ -61,7 +65,11 @@ func TestCapacity(t *testing.T) {
 	for want, root := range map[int64]fs.FS{
 		95000: files("proc/meminfo", full, "proc/7/cgroup", "0::/gpupool/7\n"),
 		2048:  files("proc/meminfo", full, "proc/7/cgroup", "0::/gpupool/7\n", "sys/fs/cgroup/gpupool/memory.max", "2147483648\n", "sys/fs/cgroup/gpupool/memory.current", "2000000000\n"),
-		1024:  files("proc/meminfo", full, "proc/7/cgroup", "0::/\n", "sys/fs/cgroup/memory.max", "1073741824\n", "sys/fs/cgroup/memory.current", "1\n"),
+		// Docker mounts a container's v1 cgroup as the root, while /proc has the host's name for it.
+		4096: files("proc/meminfo", full, "proc/7/cgroup", "4:memory:/docker/abc\n", v1+"memory.limit_in_bytes", "4294967296\n", v1+"memory.usage_in_bytes", "1\n"),
+		8192: files("proc/meminfo", full, "proc/7/cgroup", "4:hugetlb,memory:/\n", v1+"memory.limit_in_bytes", noV1Limit, v1+"memory.usage_in_bytes", "1\n",
+			v1+"memory.stat", "hierarchical_memory_limit 8589934592\n"),
+		1024: files("proc/meminfo", full, "proc/7/cgroup", "0::/\n", "sys/fs/cgroup/memory.max", "1073741824\n", "sys/fs/cgroup/memory.current", "1\n"),
 	} {
 		if got, _, err := Capacity(root, 7); err != nil || got != want {
 			t.Errorf("got %d MiB, %v; want %d", got, err, want)
