@@ -38,19 +38,25 @@ type FastLoader struct {
 func FindFastLoader(name string, env []string) FastLoader {
 	switch name {
 	case InstantTensor:
-		depth := cmp.Or(min(parseCount(program.Getenv(env, ioDepthVariable)), 1<<20), ioDepth)
-		chunkBytes := cmp.Or(min(parseCount(program.Getenv(env, "INSTANTTENSOR_CHUNK_SIZE")), 1<<40), 8<<20)
-		return FastLoader{name, depth * chunkBytes >> 20}
+		return FastLoader{name, bytesInFlight(env) >> 20}
 	case fastSafetensors: // max_threads times bbuf_size_kb, in its parallel_loader.py
 		return FastLoader{name, 16 * 16}
 	}
 	return FastLoader{}
 }
 
+// bytesInFlight is the size of InstantTensor's concurrent reads. It rounds a chunk up to whole pages, which have at most 64 KiB.
+func bytesInFlight(env []string) int64 {
+	const page = 64 << 10
+	depth := cmp.Or(min(parseCount(program.Getenv(env, ioDepthVariable)), 1<<20), ioDepth)
+	chunkBytes := cmp.Or(min(parseCount(program.Getenv(env, "INSTANTTENSOR_CHUNK_SIZE")), 1<<40), 8<<20)
+	return depth * ((chunkBytes + page - 1) / page * page)
+}
+
 // GPUMiB estimates the GPU memory that a load takes beyond the default loader's: a buffer, and one tensor copied from it.
 func (l FastLoader) GPUMiB(files modelfile.Info) int64 {
 	switch l.Name {
-	case InstantTensor: // recommended_buffer_size_for_tensors in its _impl.py
+	case InstantTensor: // This leaves one tensor to spare, since prepareVLLMLoader keeps the buffer to the largest.
 		return max(2*files.LargestTensorMiB, l.HostMiB) + files.LargestTensorMiB
 	case fastSafetensors: // VLLM_FASTSAFETENSORS_QUEUE_SIZE in vLLM's envs.py
 		return files.LargestFileMiB + files.LargestTensorMiB
@@ -76,6 +82,10 @@ func prepareVLLMLoader(c *Command) {
 	c.FastLoader = loader
 	if loader.Name == InstantTensor {
 		c.setEnvDefault(ioDepthVariable, strconv.Itoa(ioDepth))
+		// By default it refuses a buffer above half of the free GPU memory, and chooses one of up to three times the largest
+		// tensor. A smaller one is enlarged only to the largest tensor (_finalize_buffer_size in its _impl.py).
+		c.setEnvDefault("INSTANTTENSOR_MAX_FREE_MEM_USAGE", "1")
+		c.setEnvDefault("INSTANTTENSOR_BUFFER_SIZE", strconv.FormatInt(bytesInFlight(c.Env), 10))
 	}
 }
 

@@ -45,6 +45,8 @@ func TestFastLoaderIsBoundedOrReplaced(t *testing.T) {
 			unittest.Contains(t, c.launch, err, "")
 			unittest.Equal(t, c.launch, got.getenv(ioDepthVariable), c.depth)
 			unittest.Equal(t, c.launch, got.FastLoader.HostMiB, c.hostMiB)
+			unittest.Equal(t, "its share of the free memory", got.getenv("INSTANTTENSOR_MAX_FREE_MEM_USAGE"), "1")
+			unittest.Equal(t, "its least buffer", parseCount(got.getenv("INSTANTTENSOR_BUFFER_SIZE")), c.hostMiB<<20)
 			unittest.Equal(t, "passed to a container", slices.Contains(got.Args, ioDepthVariable), got.Args[0] == "docker")
 
 			got, err = prepare(command, Setup{DefaultLoader: true})
