@@ -99,6 +99,7 @@ func prepareLlamaCPP(c *Command, s Setup) error {
 		c.setEnvDefault("LLAMA_ARG_PORT", c.getenv("PORT"))
 	}
 	renumberLlamaDevices(c)
+	askForLayers(c)
 	c.SizesItself = s.Memory.KVMiB > 0 && s.Memory.KVTokens == 0
 	if m := s.Memory; m.KVTokens > 0 {
 		c.setEnvDefault("LLAMA_ARG_CTX_SIZE", strconv.Itoa(m.KVTokens))
@@ -169,33 +170,8 @@ func withLlamaEnv(f flags, env []string) flags {
 // defaultFitMarginMiB is the default of --fit-target.
 const defaultFitMarginMiB = 1024
 
-var (
-	// allExpertsOnCPU matches the usual ways to write --cpu-moe as an override, such as ".ffn_.*_exps.=CPU".
-	allExpertsOnCPU = lazyregexp.New(`^[\\.*]*(ffn_\.\*)?_?exps[\\.*]*=CPU$`)
-
-	offloadedLayers   = lazyregexp.New(`offloaded (\d+)/(\d+) layers to GPU`)
-	overflowingLayers = lazyregexp.New(`layers \( *[1-9]\d* overflowing\)`)
-)
-
-// Layers counts the layers of a model, as its engine has logged them.
-type Layers struct {
-	OnGPU    int  `json:"on_gpu"`
-	Total    int  `json:"total"`
-	Overflow bool `json:"overflow,omitempty"` // --fit has left experts of some layers in OnGPU on the CPU
-}
-
-// Scan reads a line of llama.cpp's output. Only the first model counts, because a draft model follows it.
-func (l *Layers) Scan(line string) {
-	if l.Total > 0 {
-		return
-	}
-	if m := offloadedLayers().FindStringSubmatch(line); m != nil {
-		l.OnGPU, l.Total = int(parseCount(m[1])), int(parseCount(m[2]))
-	}
-	if strings.Contains(line, "overflowing)") { // There is a line for each GPU, and only the last overflows to the CPU.
-		l.Overflow = overflowingLayers().MatchString(line)
-	}
-}
+// allExpertsOnCPU matches the usual ways to write --cpu-moe as an override, such as ".ffn_.*_exps.=CPU".
+var allExpertsOnCPU = lazyregexp.New(`^[\\.*]*(ffn_\.\*)?_?exps[\\.*]*=CPU$`)
 
 // llamaOptions reads the settings that decide llama-server's memory use from its flags and environment.
 func llamaOptions(f flags, env []string) Options {
