@@ -15,9 +15,15 @@ import (
 // An autoscaler knows only what a pod's spec says. This file puts there which nodes suit a model worker: on its placeholder
 // for a new node, and on its own pod for a node that replaces or absorbs its present one.
 
-// labelAWSMemory is each GPU's MiB, which Karpenter's AWS provider knows before it has bought a node
-// (LabelInstanceGPUMemory). Other autoscalers know labelMemory from a node group's template or its present nodes.
-const labelAWSMemory = "karpenter.k8s.aws/instance-gpu-memory"
+// These labels are each GPU's MiB, which Karpenter's AWS provider (LabelInstanceGPUMemory) and EKS Auto Mode ("Create a
+// Node Pool" in the EKS User Guide) know before they have bought a node. Other autoscalers know labelMemory from a node
+// group's template or its present nodes.
+const (
+	labelAWSMemory      = "karpenter.k8s.aws/instance-gpu-memory"
+	labelAutoModeMemory = "eks.amazonaws.com/instance-gpu-memory"
+)
+
+func memoryLabels() []string { return []string{labelAWSMemory, labelAutoModeMemory, labelMemory} }
 
 // sameSizePercent allows for the memory labels' different figures for one GPU, such as with and without ECC.
 const sameSizePercent = 90
@@ -58,8 +64,7 @@ func (inv *Inventory) Require(p *corev1.Pod, r work.Request) {
 
 	terms := []corev1.NodeSelectorTerm{{}}
 	if r.GPUMemMiB > 0 { // A type of unknown size is worth a try. Karpenter takes the first term that it can meet.
-		terms = append(withGPUMemory(r.GPUMemMiB),
-			allOf(label(labelAWSMemory, corev1.NodeSelectorOpDoesNotExist), label(labelMemory, corev1.NodeSelectorOpDoesNotExist)))
+		terms = append(withGPUMemory(r.GPUMemMiB), withUnknownGPUMemory())
 	}
 	if unfit := inv.unfitInstanceTypes(r); len(unfit) > 0 {
 		for i := range terms {
@@ -123,11 +128,19 @@ func (inv *Inventory) needsScheduler(p *corev1.Pod) bool {
 		s.SchedulerName != "" || slices.ContainsFunc(s.Volumes, isUnbound)
 }
 
-func withGPUMemory(mib int64) []corev1.NodeSelectorTerm {
+func withGPUMemory(mib int64) (terms []corev1.NodeSelectorTerm) {
 	below := strconv.FormatInt(max(mib-1, 0), 10)
-	return []corev1.NodeSelectorTerm{
-		allOf(label(labelAWSMemory, corev1.NodeSelectorOpGt, below)), allOf(label(labelMemory, corev1.NodeSelectorOpGt, below)),
+	for _, key := range memoryLabels() {
+		terms = append(terms, allOf(label(key, corev1.NodeSelectorOpGt, below)))
 	}
+	return terms
+}
+
+func withUnknownGPUMemory() (term corev1.NodeSelectorTerm) {
+	for _, key := range memoryLabels() {
+		term.MatchExpressions = append(term.MatchExpressions, label(key, corev1.NodeSelectorOpDoesNotExist))
+	}
+	return term
 }
 
 func label(key string, op corev1.NodeSelectorOperator, values ...string) corev1.NodeSelectorRequirement {

@@ -26,6 +26,7 @@ func suitedTypes(p *corev1.Pod) (kinds []string) {
 	for _, n := range []*corev1.Node{
 		nodeOfType("t4", labelMemory, "15360"), nodeOfType("h100", labelMemory, "81559", "spot", "no"), nodeOfType("unlabelled"),
 		nodeOfType("g5", labelAWSMemory, "24576"), nodeOfType("p5", labelAWSMemory, "81920"),
+		nodeOfType("auto-g5", labelAutoModeMemory, "24576"), nodeOfType("auto-p5", labelAutoModeMemory, "81920"),
 	} {
 		if ok, _ := nodeaffinity.GetRequiredNodeAffinity(p).Match(n); ok {
 			kinds = append(kinds, n.Name)
@@ -42,12 +43,12 @@ func TestPlaceholderAsksForANodeThatHoldsTheModel(t *testing.T) {
 		return suitedTypes(inv.PlaceholderFor(&p, ""))
 	}
 	large := work.Request{GPUMemMiB: 60 << 10}
-	unittest.Equal(t, "any GPU", len(suited(work.Request{GPUs: 1})), 5)
+	unittest.Equal(t, "any GPU", len(suited(work.Request{GPUs: 1})), 7)
 	unittest.Equal(t, "selector", suited(work.Request{GPUs: 1, NodeSet: "spot=no"}), []string{"h100"})
-	unittest.Equal(t, "60 GiB", suited(large), []string{"h100", "unlabelled", "p5"})
+	unittest.Equal(t, "60 GiB", suited(large), []string{"h100", "unlabelled", "p5", "auto-p5"})
 	for _, gone := range []bool{false, true} {
 		inv.UpdateNode(nodeOfType("unlabelled", labelMemory, "15360", podinfo.LabelProduct, "Tesla-T4"), gone)
-		unittest.Equal(t, "once a type has proved too small", suited(large), []string{"h100", "p5"})
+		unittest.Equal(t, "once a type has proved too small", suited(large), []string{"h100", "p5", "auto-p5"})
 	}
 }
 
@@ -57,7 +58,7 @@ func TestWorkerCanMoveToAnEqualGPU(t *testing.T) {
 	var p corev1.Pod
 	inv.PlaceWorker(&p, "unlabelled")
 	unittest.Equal(t, "node", p.Spec.NodeName, "unlabelled")
-	unittest.Equal(t, "types", suitedTypes(&p), []string{"h100", "unlabelled", "p5"})
+	unittest.Equal(t, "types", suitedTypes(&p), []string{"h100", "unlabelled", "p5", "auto-p5"})
 
 	p.Spec = corev1.PodSpec{Volumes: make([]corev1.Volume, 1)}
 	p.Spec.Volumes[0].PersistentVolumeClaim = &corev1.PersistentVolumeClaimVolumeSource{ClaimName: "unbound"}
