@@ -20,7 +20,9 @@ modelCache: {}
 # modelsOnly publishes the model API alone.
 ingress: {host: "", className: "", tlsSecret: "", annotations: {}, modelsOnly: false}
 # With parentRefs, such as [{name: public, namespace: gateways}], a Gateway API HTTPRoute does the same.
-httpRoute: {parentRefs: [], hostnames: [], modelsOnly: false}
+# A requestTimeout of 0s means none; Envoy's default of 15 s would cut streams and cold starts.
+# "" omits the field, for a Gateway that rejects it, such as GKE's.
+httpRoute: {parentRefs: [], hostnames: [], modelsOnly: false, requestTimeout: 0s}
 # A Secret of yours, whose keys are added to files: admin.token, metrics-token, installation.
 existingSecret: ""
 # A Secret of yours with a key for each of the secrets that settings.models names, such as HF_TOKEN.

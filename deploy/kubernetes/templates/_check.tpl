@@ -1,7 +1,7 @@
 {{- /*
 Before an upgrade, a Job runs gpupool config with the new image and settings. The arguments are the
 new Secret and the server's pod. Argo CD also runs it before the first sync, so it needs no object
-of the release.
+of the release. Nor does it need existingSecret, which the same Application may be about to create.
 */}}
 {{- define "gpupool.check" }}
 {{- $secret := deepCopy (first .) }}
@@ -13,6 +13,7 @@ of the release.
 {{- $_ := set $check "volumeMounts" (append $check.volumeMounts (dict "name" "installed" "mountPath" "/etc/gpupool-installed")) }}
 {{- range $pod.volumes }}
 {{- if and (eq .name "settings") .projected }}{{ $_ := set (first .projected.sources).secret "name" $name }}
+{{- range rest .projected.sources }}{{ with .secret }}{{ $_ := set . "optional" true }}{{ end }}{{ end }}
 {{- else if eq .name "settings" }}{{ $_ := set .secret "secretName" $name }}{{ end }}
 {{- end }}
 {{- $installed := dict "name" "installed" "secret" (dict "secretName" "settings" "optional" true) }}

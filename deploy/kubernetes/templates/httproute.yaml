@@ -13,7 +13,10 @@ spec:
   {{- /* Before Gateway API 1.2, a rule has at most eight matches. */}}
   {{- range include "gpupool.paths" . | fromJsonArray | chunk 8 }}
   - backendRefs: [{name: {{ include "gpupool.backend" $ }}, port: 8470}]
-    timeouts: {request: 0s} # Envoy's default of 15 s would cut streams and cold starts.
+    {{- /* An upgrade with --reuse-values has no default for a value that is newer than the release. */}}
+    {{- with dig "requestTimeout" "0s" $.Values.httpRoute }}
+    timeouts: {request: {{ . }}}
+    {{- end }}
     matches:
     {{- range . }}
     - path: {type: {{ ternary "PathPrefix" "Exact" (eq .type "Prefix") }}, value: {{ .path }}}

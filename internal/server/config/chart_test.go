@@ -26,6 +26,7 @@ func TestSchemaAgreesWithChart(t *testing.T) {
 	mapping := schema{"type": "object"}
 	flag := schema{"type": "boolean"}
 	list := schema{"type": "array"}
+	duration := schema{"type": "string", "pattern": "^([0-9]{1,5}(h|m|s|ms)){0,4}$"} // Gateway API's Duration, or "".
 	values := closed(schema{
 		"image": text, "imagePullSecrets": list, "tolerations": list, "nodeSelector": mapping, "priorityClassName": text,
 		"replicas":       schema{"type": []string{"integer", "string"}, "minimum": 0, "pattern": "^[0-9]+$"},
@@ -34,7 +35,7 @@ func TestSchemaAgreesWithChart(t *testing.T) {
 		"files":          mapping,
 		"modelCache":     schema{"type": "object", "maxProperties": 1, "additionalProperties": mapping},
 		"ingress":        closed(schema{"host": text, "className": text, "tlsSecret": text, "annotations": mapping, "modelsOnly": flag}),
-		"httpRoute":      closed(schema{"parentRefs": list, "hostnames": list, "modelsOnly": flag}),
+		"httpRoute":      closed(schema{"parentRefs": list, "hostnames": list, "modelsOnly": flag, "requestTimeout": duration}),
 		"prometheusRule": closed(schema{"enabled": flag, "labels": mapping}),
 		"existingSecret": text, "modelSecret": text,
 		"podOverlay":     closed(schema{"metadata": mapping, "spec": mapping}),

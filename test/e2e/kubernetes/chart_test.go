@@ -101,9 +101,13 @@ func TestKubernetesChartFitsAPlatform(t *testing.T) {
 		"{serviceMonitor: {enabled: true, labels: {release: p}}, existingSecret: own}": {
 			`{name: "own", key: metrics-token}`, `{"release":"p"}`, "kind: Service metadata: labels: app: gpupool",
 		},
-		"{prometheusRule: {enabled: true}}":      {"kind: PrometheusRule", "alert: GpupoolConfigRefused", "{{ $labels.model }}"},
-		"{httpRoute: {hostnames: [a.example]}}":  {"expected the Gateway"},
-		"{httpRoute: {parentRefs: [{name: g}]}}": {"name: gpupool-routes, port: 8470}] timeouts: {request: 0s}", "value: /}", "publishNotReadyAddresses: true"},
+		"{prometheusRule: {enabled: true}}":                          {"kind: PrometheusRule", "alert: GpupoolConfigRefused", "{{ $labels.model }}"},
+		"{httpRoute: {hostnames: [a.example]}}":                      {"expected the Gateway"},
+		"{httpRoute: {parentRefs: [{name: g}]}}":                     {"name: gpupool-routes, port: 8470}] timeouts: {request: 0s}", "value: /}", "publishNotReadyAddresses: true"},
+		"{httpRoute: {parentRefs: [{name: g}], requestTimeout: ''}}": {"port: 8470}] matches:"},
+		"{httpRoute: {parentRefs: [{name: g}], requestTimeout: 1h}}": {"timeouts: {request: 1h}"},
+		"{httpRoute: {parentRefs: [{name: g}], requestTimeout: 1d}}": {"requestTimeout", "does not match"},
+		"{existingSecret: own}":                                      {"name: gpupool-check - secret: name: own optional: true", "name: settings - secret: name: own volumeClaimTemplates"},
 		"podOverlay: {metadata: {labels: {team: ml}}, spec: {containers: [{name: gpupool, env: [{name: A, value: b}]}, {name: log, image: l}]}}": {
 			"app: gpupool team: ml", `value: "8471" - name: A value: b`, "- image: l name: log", "gpupool.dev/settings",
 		},
