@@ -13,9 +13,9 @@ import (
 	"github.com/gpupool/gpupool/internal/site/driver/nvidia/protocol"
 )
 
-// d.host.GPUs has a gpuRecord for every GPU that was ever seen on this machine, and is stored in machine.json. d.cards
-// has a card for each, by UUID, which adds the runtime state, including NVML's description (info). A GPU that is on
-// record but that NVML does not list is marked as absent.
+// d.host.GPUs has a gpuRecord for every GPU that was seen on this machine and not replaced, and is stored in
+// machine.json. d.cards has a card for each, by UUID, which adds the runtime state, including NVML's description (info). A
+// GPU that is on record but that NVML does not list is marked as absent.
 
 // discover queries the GPUs, their MIG geometry and their NVLink peers. It does not modify the hardware.
 func (d *Driver) discover(ctx context.Context) error {
@@ -40,6 +40,7 @@ func (d *Driver) discover(ctx context.Context) error {
 	for _, record := range d.host.GPUs {
 		d.addCard(record)
 	}
+	recorded := len(d.gpus)
 	for i := range d.gpuCount {
 		if addErr := d.addGPU(ctx, i); addErr != nil {
 			d.opts.Log.Error("cannot identify a GPU", "index", i, "err", addErr)
@@ -49,9 +50,10 @@ func (d *Driver) discover(ctx context.Context) error {
 			}
 		}
 	}
-	if len(d.host.GPUs) == 0 {
+	if len(d.gpus) == 0 {
 		return fmt.Errorf("cannot identify any of the %d GPUs: %w; see nvidia-smi", d.gpuCount, err)
 	}
+	d.forgetReplaced(slices.Clone(d.gpus[recorded:]))
 
 	for _, c := range d.gpus {
 		d.learnGeometry(ctx, c)
@@ -81,7 +83,6 @@ func (d *Driver) addGPU(ctx context.Context, index int) error {
 	c := d.cards[g.UUID]
 	if c == nil {
 		c = d.addCard(gpuRecord{UUID: g.UUID, Name: g.Name})
-		d.host.GPUs = append(d.host.GPUs, c.gpuRecord)
 	}
 	if g.MemoryMiB == 0 {
 		// Fall back to the stored size, then to the built-in table, then to the host's memory, which an integrated
@@ -90,6 +91,7 @@ func (d *Driver) addGPU(ctx context.Context, index int) error {
 		g.Unified = g.Unified && memoryByName(g.Name) == 0 // A model of the built-in table has memory of its own.
 	}
 	c.info = g
+	c.PCI = g.PCI
 	c.absent = false
 	return nil
 }
@@ -189,7 +191,8 @@ func sameGeometry(a, b gpu.Model) bool {
 // claimGPUs applies --exclude and --adopt, and reads the initial state of the usable GPUs.
 func (d *Driver) claimGPUs(ctx context.Context) error {
 	for _, want := range slices.Concat(d.opts.Adopt, d.opts.Exclude) {
-		if !slices.ContainsFunc(d.gpus, func(c *card) bool { return c.matches(want) }) {
+		wasKnown := slices.ContainsFunc(d.host.Forgotten, func(id string) bool { return strings.EqualFold(id, want) })
+		if !wasKnown && !slices.ContainsFunc(d.gpus, func(c *card) bool { return c.matches(want) }) {
 			return fmt.Errorf("there is no GPU %q to adopt or exclude: give an index or a UUID as nvidia-smi -L shows them", want)
 		}
 	}
@@ -256,11 +259,11 @@ func (d *Driver) saveMachine() error {
 	d.saveMu.Lock()
 	defer d.saveMu.Unlock()
 	d.mu.Lock()
-	for i, c := range d.gpus {
-		d.host.GPUs[i] = c.gpuRecord
+	d.host.GPUs = nil
+	for _, c := range d.gpus {
+		d.host.GPUs = append(d.host.GPUs, c.gpuRecord)
 	}
 	host := d.host
-	host.GPUs = slices.Clone(host.GPUs)
 	d.mu.Unlock()
 	return writeJSON(filepath.Join(d.opts.Dir, "machine.json"), host)
 }

@@ -82,13 +82,16 @@ type machineRecord struct {
 	CPUMilli int64       `json:"cpu_milli"`
 	MemMiB   int64       `json:"memory_mib"`
 	GPUs     []gpuRecord `json:"gpus"`
+	// Forgotten has the UUIDs of former GPUs that the configuration still names, so that those are not taken for typos.
+	Forgotten []string `json:"forgotten,omitempty"`
 }
 
 // gpuRecord is the persistent record of a discovered GPU. The JSON keys are persisted; do not rename them.
 type gpuRecord struct {
 	UUID             string    `json:"uuid"`
 	Name             string    `json:"name"`
-	Claimed          bool      `json:"given"` // gpupool has used it; only earlier releases read this
+	PCI              string    `json:"pci,omitempty"` // where it was last seen
+	Claimed          bool      `json:"given"`         // gpupool has used it; only earlier releases read this
 	Model            gpu.Model `json:"model"`
 	GeometryFromNVML bool      `json:"settled"` // the MIG geometry comes from NVML, not from the built-in table
 }

@@ -126,7 +126,8 @@ func (h *health) diagnose(c *card, now time.Time) (diag diagnosis, resolved bool
 		return diag, false
 	}
 	if c.absent {
-		diag.escalate(gpu.VerdictBroken, "NVML no longer lists it", "check the kernel log (dmesg), then reboot")
+		diag.escalate(gpu.VerdictBroken, "NVML no longer lists it",
+			"check the kernel log (dmesg), then reboot; if it was removed on purpose, start the server once with --exclude "+c.UUID)
 		return diag, false
 	}
 
