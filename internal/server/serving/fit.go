@@ -28,7 +28,7 @@ type device struct {
 // devices lists the devices that a worker class (a pool, image and GPU request) can be allocated, smallest first.
 func (o *Options) devices(c endpoint.Class) (all []device) {
 	c.Request.Hosts = o.selectedHosts(c.Request)
-	for _, m := range o.Loop.CandidateModels(c.Pool, c.Request) {
+	for _, m := range o.Loop.WorkingModels(c.Pool, c.Request) {
 		all = append(all, device{m.Key, m.MemoryMiB, sliceMemoryMiB(m, c.Request)})
 	}
 	slices.SortFunc(all, func(a, b device) int { return cmp.Or(cmp.Compare(a.sliceMiB, b.sliceMiB), cmp.Compare(a.name, b.name)) })
