@@ -41,6 +41,9 @@ type downloadUse struct {
 	Needed   bool   `json:"needed"`
 }
 
+// isTask reports whether Model names an unfinished task instead.
+func (u downloadUse) isTask() bool { return u.Revision == 0 }
+
 func (d download) String() string {
 	if d.Unfinished {
 		return d.Repo + " (unfinished)"
@@ -51,6 +54,9 @@ func (d download) String() string {
 // whyKept says why a download is not to be deleted, or returns "".
 func (d download) whyKept() string {
 	if i := slices.IndexFunc(d.UsedBy, func(u downloadUse) bool { return u.Needed }); i >= 0 {
+		if d.UsedBy[i].isTask() {
+			return d.UsedBy[i].Model + " names it, and has not ended"
+		}
 		return "model " + d.UsedBy[i].Model + " uses it"
 	}
 	if !d.entry.HasOwnFiles() {
@@ -62,13 +68,16 @@ func (d download) whyKept() string {
 	return ""
 }
 
-// users lists the models with their revisions, as in "chat (1, 3), coder (2)".
+// users lists the models with their revisions, as in "chat (1, 3), coder (2)", and then the first task.
 func (d download) users() string {
 	var parts []string
 	for i, u := range d.UsedBy {
-		if i > 0 && d.UsedBy[i-1].Model == u.Model {
+		switch {
+		case u.isTask(): // Tasks come last, and may be thousands.
+			return strings.Join(append(parts, u.Model), ", ")
+		case i > 0 && d.UsedBy[i-1].Model == u.Model:
 			parts[len(parts)-1] = fmt.Sprintf("%s, %d)", strings.TrimSuffix(parts[len(parts)-1], ")"), u.Revision)
-		} else {
+		default:
 			parts = append(parts, fmt.Sprintf("%s (%d)", u.Model, u.Revision))
 		}
 	}
@@ -91,8 +100,9 @@ func (a *app) modelFiles() *cobra.Command {
 		Long: `Lists the downloads in this machine's Hugging Face caches, with the models and revisions that use
 them. Run it on the server's machine.
 
---prune deletes only what gpupool itself downloaded and no model needs, because other programs share
-the cache. That includes the files of earlier revisions; an undo downloads those again.`,
+--prune deletes only what gpupool itself downloaded, no model needs and no unfinished task names.
+That includes the files of earlier revisions; an undo downloads those again. gpupool cannot know
+whether other programs use them.`,
 		Example: "  gpupool models files\n  gpupool models files --prune",
 		RunE: a.WithClient(func(ctx context.Context, api *client.Client, _ []string) error {
 			if yes && !prune {
@@ -105,6 +115,7 @@ the cache. That includes the files of earlier revisions; an undo downloads those
 			if !prune {
 				return a.Print(all, func(w io.Writer, wide bool) { a.showDownloads(w, all, wide) })
 			}
+			a.noteSpared(all)
 			doomed := slices.DeleteFunc(all, func(d download) bool { return d.whyKept() != "" })
 			if err := a.confirmDeletion(ctx, doomed, yes); err != nil {
 				return err
@@ -195,6 +206,16 @@ func (a *app) showDownloads(w io.Writer, all []download, wide bool) {
 	}
 }
 
+// noteSpared says why downloads that no model needs are not pruned.
+func (a *app) noteSpared(all []download) {
+	for _, d := range all {
+		modelNeedsIt := slices.ContainsFunc(d.UsedBy, func(u downloadUse) bool { return u.Needed && !u.isTask() })
+		if why := d.whyKept(); why != "" && !modelNeedsIt && d.entry.HasOwnFiles() {
+			a.PrintErrf("note: %s is kept: %s\n", d, why)
+		}
+	}
+}
+
 // confirmDeletion says what will be deleted, and fails unless the user agrees.
 func (a *app) confirmDeletion(ctx context.Context, doomed []download, yes bool) error {
 	for _, d := range doomed {
@@ -203,6 +224,9 @@ func (a *app) confirmDeletion(ctx context.Context, doomed []download, yes bool) 
 			note = "; an undo of " + d.users() + " downloads it again"
 		}
 		a.PrintErrf("to delete: %s, %s in %s%s\n", d, formatBytes(d.OwnBytes), format.Printable(d.Path), note)
+	}
+	if len(doomed) > 0 {
+		a.PrintErrln("note: no model needs these files and no unfinished task names them, but gpupool cannot know whether other programs use them")
 	}
 	if yes || len(doomed) == 0 {
 		return nil
@@ -227,7 +251,7 @@ func (a *app) confirmDeletion(ctx context.Context, doomed []download, yes bool) 
 	return errors.New("nothing was changed: answer y, or give --yes")
 }
 
-// deleteDownloads asks the server again before each deletion, because models may have changed while the user was asked.
+// deleteDownloads asks the server again before each deletion, because models and tasks may have changed while the user was asked.
 func deleteDownloads(ctx context.Context, api *client.Client, doomed []download) (freed int64, err error) {
 	for _, d := range doomed {
 		bytes, deleteErr := d.entry.Delete(func(e hub.Entry) (bool, error) {

@@ -69,7 +69,7 @@ type cachedFile struct {
 	own   bool
 }
 
-// IsUsedBy reports whether a model with these paths and IDs may read the entry. Caches are not compared, because a container
+// IsUsedBy reports whether a model or a task with these paths and IDs may read the entry. Caches are not compared, because a container
 // sees them at other paths.
 func (e Entry) IsUsedBy(paths, repos []string) bool {
 	isRepo := func(id string) bool { return strings.EqualFold(id, e.Repo) }
@@ -78,6 +78,8 @@ func (e Entry) IsUsedBy(paths, repos []string) bool {
 		switch {
 		case !isRepo(at.Repo):
 			return false
+		case strings.ContainsAny(at.Commit+at.Name+at.Blob, "*?$"): // A shell will expand it.
+			return true
 		case at.Blob != "":
 			return e.hasBlob(at.Blob)
 		case at.Commit == "":

@@ -48,12 +48,12 @@ func (o *Options) withoutDownloads(def catalog.Definition) catalog.Captured {
 	return c
 }
 
-// FileUses lists what each revision of each model may read of Hugging Face's caches. Files are deleted on its word, so it
-// errs on the side of use, and fails rather than leave anything out.
+// FileUses lists what each revision of each model, and each unfinished task, may read of Hugging Face's caches. Files are
+// deleted on its word, so it errs on the side of use, and fails rather than leave anything out.
 func (s *Serving) FileUses(ctx context.Context) ([]apitype.ModelFileUse, error) {
 	s.storeOutcomes()
 	statuses, _ := s.endpoint.Statuses()
-	stored := s.store.all()
+	stored, tasks := s.store.all(), s.Loop.UnfinishedTasks()
 	uses, responds := within(ctx, filesTimeout, func() []apitype.ModelFileUse {
 		uses, known := []apitype.ModelFileUse{}, map[string][]string{}
 		for _, def := range stored {
@@ -68,10 +68,10 @@ func (s *Serving) FileUses(ctx context.Context) ([]apitype.ModelFileUse, error) 
 				}
 			}
 		}
-		return uses
+		return append(uses, s.taskFileUses(tasks, known)...)
 	})
 	if !responds {
-		return nil, work.Unavailablef("the files of some model do not respond: check the file systems that they are on")
+		return nil, work.Unavailablef("the files of some model or task do not respond: check the file systems that they are on")
 	}
 	return uses, nil
 }
@@ -84,28 +84,46 @@ func (rs *resolver) fileUse(def catalog.Definition, known map[string][]string) (
 	if def.LacksCommand() || def.Source != "" && def.Prepared.Expired && def.SourcePath == "" { // It is being downloaded.
 		words = append(words, def.Source)
 	}
-	texts := slices.Clone(words)
 	for _, t := range rs.openTexts(def.Captured) {
-		texts = append(texts, string(t.Content))
+		words = append(words, string(t.Content))
 	}
-	text := strings.Join(texts, " ")
-	words = append(words, strings.FieldsFunc(text, func(r rune) bool { return unicode.IsSpace(r) || strings.ContainsRune(`=,;'"`+"`(){}[]", r) })...)
-	for _, word := range words {
+	for _, word := range withFields(words) {
 		isOwnName := word == def.Name && def.Source != "" // It is the value of --served-model-name.
 		if from, onHub := hub.ParseSource(word, spec.Env); onHub && (!isOwnName || def.LacksCommand()) {
 			use.Repos = append(use.Repos, from.ID)
 		}
-		for part := range strings.SplitSeq(word, ":") { // A volume has two paths.
-			for _, path := range []string{part, hostPath(spec, part)} {
-				if _, seen := known[path]; !seen {
-					known[path] = cachePaths(path)
-				}
-				use.Paths = append(use.Paths, known[path]...)
+		use.Paths = append(use.Paths, pathsInWord(spec, word, known)...)
+	}
+	use.Paths, use.Repos = sortedSet(use.Paths), sortedSet(use.Repos)
+	return use
+}
+
+func sortedSet(all []string) []string { return slices.Compact(slices.Sorted(slices.Values(all))) }
+
+// withFields returns the words that a shell or JSON would find in texts. A text of one line is a word too, because a path
+// may contain any character.
+func withFields(texts []string) (words []string) {
+	isSeparator := func(r rune) bool { return unicode.IsSpace(r) || strings.ContainsRune(`=,;'"`+"`(){}[]|&<>", r) }
+	for _, text := range texts {
+		if !strings.Contains(text, "\n") {
+			words = append(words, text)
+		}
+		words = append(words, strings.FieldsFunc(text, isSeparator)...)
+	}
+	return words
+}
+
+// pathsInWord returns the paths in caches that a word of a command with spec's directory and volumes leads to.
+func pathsInWord(spec apitype.ModelSpec, word string, known map[string][]string) (paths []string) {
+	for part := range strings.SplitSeq(word, ":") { // A volume has two paths.
+		for _, path := range []string{part, hostPath(spec, part)} {
+			if _, seen := known[path]; !seen {
+				known[path] = cachePaths(path)
 			}
+			paths = append(paths, known[path]...)
 		}
 	}
-	use.Paths, use.Repos = slices.Compact(slices.Sorted(slices.Values(use.Paths))), slices.Compact(slices.Sorted(slices.Values(use.Repos)))
-	return use
+	return paths
 }
 
 // cachePaths returns a path if it is in a cache, and otherwise the files in caches that it or its entries link to.
@@ -129,9 +147,13 @@ func cachePaths(path string) (all []string) {
 		}
 	}
 	for _, link := range append(links, path) {
-		target, _ := filepath.EvalSymlinks(link) // What does not exist is in no cache.
-		if _, inCache := hub.Locate(target); inCache {
-			all = append(all, target)
+		// The last target may be a shared blob, which is in no repository.
+		target, _ := filepath.EvalSymlinks(link)            // What does not exist is in no cache.
+		dir, _ := filepath.EvalSymlinks(filepath.Dir(link)) // as above
+		for _, target := range append(hub.Follow(filepath.Join(dir, filepath.Base(link))), target) {
+			if _, inCache := hub.Locate(target); inCache {
+				all = append(all, target)
+			}
 		}
 	}
 	return all
