@@ -62,7 +62,7 @@ func TestRootOnlyReadsAnotherUsersCache(t *testing.T) {
 	for _, owned := range []string{"models--org--m", ".", ".."} {
 		c, snapshot := newSmallCache(t)
 		_, err := download(t, "org/m", c.env)
-		err = errors.Join(err, os.RemoveAll(filepath.Join(snapshot, "../../refs")), os.Chown(filepath.Join(c.dir, owned), otherUID, -1))
+		err = errors.Join(err, os.RemoveAll(filepath.Join(hub.RepoDir(c.dir, "org/m"), "refs")), os.Chown(filepath.Join(c.dir, owned), otherUID, -1))
 		unittest.Equal(t, "setup", err, nil)
 		before := listing(t, c.dir)
 		dir, err := download(t, "org/m", c.env)
