@@ -9,61 +9,25 @@
 # here (x86-64). Not as there: the network is this host's, so that its way to the packages is.
 set -euo pipefail
 cd "$(dirname "$0")/.."
+. scripts/bare-debian.sh
 
 capabilities=-all,+chown,+dac_override,+fsetid,+fowner,+mknod,+net_raw,+setgid,+setuid,+setfcap,+setpcap,+net_bind_service,+sys_chroot,+kill,+audit_write
 
 # Outside: makes the root, and starts this script again in namespaces of its own.
 make_root() {
   [[ $(id -u) == 0 ]] || { echo "gpupool: make fresh needs root" >&2 && exit 1; }
-  command -v debootstrap >/dev/null || apt-get install -qq -y --no-install-recommends debootstrap >/dev/null
-  dir=$(mktemp -d /var/tmp/gpupool-fresh.XXXXXX)
-  trap 'rm -rf --one-file-system "$dir"' EXIT
-  root=$dir/root
-  base=${FRESH_BASE:-$dir/base}
-  if [[ ! -e $base/etc/os-release ]]; then
-    echo "== a bare Debian"
-    debootstrap --variant=minbase --include=ca-certificates,git,make "$(debian)" "$base" >"$dir/log" || { tail "$dir/log" && exit 1; }
-  fi
-  cp -a "$base" "$root"
-
-  # This host's way to packages and modules.
-  if [[ -e /etc/apt/sources.list.d/debian.sources ]]; then cp /etc/apt/sources.list.d/debian.sources "$root/etc/apt/sources.list.d/" && rm -f "$root/etc/apt/sources.list"; fi
-  apt-config dump | grep -E '^Acquire::(http|https|Check)' >"$root/etc/apt/apt.conf.d/90host" || true
-  cat "${SSL_CERT_FILE:-/etc/ssl/certs/ca-certificates.crt}" >"$root/etc/ssl/certs/ca-certificates.crt"
-  cp /etc/resolv.conf /etc/hosts "$root/etc/"
-  mkdir -p "$root"/{usr/local/go,srv/modules}
-  env | grep -E '^(GOSUMDB|GONOSUMDB|GOPRIVATE|GONOPROXY|https?_proxy|HTTPS?_PROXY|no_proxy|NO_PROXY)=' >"$root/srv/env" || true
-  echo "GOPROXY=file:///srv/modules,$(go env GOPROXY)" >>"$root/srv/env"
-  git clone -q --bare . "$root/srv/gpupool.git"
-  chroot "$root" useradd --create-home --shell /bin/bash stranger
-
-  export root goroot modules
-  goroot=$(go env GOROOT) modules=$(go env GOMODCACHE)/cache/download
-  mkdir -p "$modules"
-  unshare --mount --pid --fork --ipc --uts --cgroup --propagation private "$0" enter
+  make_debian
+  in_namespaces "$0" enter
 }
-
-debian() { (. /etc/os-release 2>/dev/null && [[ $ID == debian && -n ${VERSION_CODENAME:-} ]] && echo "$VERSION_CODENAME") || echo stable; }
 
 # In the namespaces: mounts what Docker mounts, hides what it hides, and gives up the rights that it does not give.
 enter() {
-  mount --bind "$root" "$root" && cd "$root"
-  mount --bind -o ro "$goroot" usr/local/go
-  mount --bind -o ro "$modules" srv/modules
-  mount -t proc proc proc
-  mount -t sysfs -o ro sysfs sys
-  mount -t tmpfs -o mode=755,size=64k tmpfs dev
-  mkdir dev/{pts,shm}
-  mount -t devpts -o newinstance,ptmxmode=0666,mode=0620,gid=5 devpts dev/pts
-  mount -t tmpfs -o size=64m,mode=1777 shm dev/shm
-  local node file
-  for node in "null 1 3" "zero 1 5" "full 1 7" "random 1 8" "urandom 1 9" "tty 5 0"; do mknod -m 666 dev/${node% * *} c ${node#* }; done
-  ln -s pts/ptmx dev/ptmx && ln -s /proc/self/fd dev/fd && ln -s /proc/self/fd/0 dev/stdin && ln -s /proc/self/fd/1 dev/stdout && ln -s /proc/self/fd/2 dev/stderr
+  mount_debian 64m
+  local file
   for file in kcore keys timer_list; do [[ ! -e proc/$file ]] || mount --bind dev/null proc/$file; done
   for file in bus fs irq sys sysrq-trigger; do [[ ! -e proc/$file ]] || { mount --bind proc/$file proc/$file && mount -o remount,bind,ro proc/$file; }; done
   for file in proc/acpi proc/scsi sys/firmware; do [[ ! -d $file ]] || mount -t tmpfs -o ro tmpfs $file; done
-  hostname fresh
-  mkdir old && pivot_root . old && cd / && umount -l old && rmdir old
+  enter_debian
   # The system calls that Docker refuses who has no CAP_SYS_ADMIN: mount, umount2, pivot_root, unshare, setns, bpf,
   # keyctl and its like, and clone with a new namespace; clone3 hides its flags, so it is said not to exist.
   exec perl -e '
