@@ -31,6 +31,9 @@ build: setup ## build bin/gpupool
 	@[ -e bin/gpupool ] || echo "building bin/gpupool: minutes the first time, seconds later"
 	@CGO_ENABLED=$(NVML) go build -ldflags '$(LDFLAGS)' -o bin/gpupool ./cmd/gpupool
 	@echo "built bin/gpupool $(VERSION)"
+	@[ $(NVML) = 1 ] || printf '%s\n' >&2 \
+		"warning: this binary has no GPU support (NVML). It works as a client and with fake GPUs, but cannot use real ones." \
+		"For those, build it on Linux with a C compiler: sudo apt-get install gcc libc6-dev (RHEL: sudo dnf install gcc), then make build"
 
 .PHONY: release
 release: setup ## build archives, .deb, .rpm, images and the Helm chart into bin/release
@@ -65,7 +68,7 @@ test-vllm: setup ## test against the real vLLM on a CPU (installs 15 GB)
 	@./scripts/vllm.sh
 
 .PHONY: test-cuda
-test-cuda: setup-tests ## test the CUDA builds of vLLM and llama.cpp on a stand-in for CUDA (installs 12 GB)
+test-cuda: setup-tests ## test the README and the engines' CUDA builds on a stand-in for CUDA (installs 12 GB)
 	@./scripts/cuda.sh
 
 .PHONY: test-sglang

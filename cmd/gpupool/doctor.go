@@ -14,7 +14,26 @@ import (
 
 // runDoctor implements gpupool doctor with the NVIDIA driver.
 func runDoctor(ctx context.Context, o admin.DoctorOptions) (doctor.Report, error) {
-	return hostcheck.Examine(ctx, o, nvidiaRoot(), hardwareProbe(o.Config))
+	var probeErr error
+	report, err := hostcheck.Examine(ctx, o, nvidiaRoot(), func(ctx context.Context) (h doctor.Hardware, _ error) {
+		h, probeErr = hardwareProbe(o.Config)(ctx)
+		return h, probeErr
+	})
+	noteFailedProbe(&report, o.Config, probeErr)
+	return report, err
+}
+
+// noteFailedProbe marks the failures of GPUs as fatal if the server would exit for them. service install then refuses.
+func noteFailedProbe(r *doctor.Report, cfg config.Config, probeErr error) {
+	if probeErr == nil || cfg.Server.Fake != "" || refuseFake(cfg, probeErr) == nil {
+		return
+	}
+	for i, x := range r.Results {
+		if x.Level == doctor.Fail && x.Effect == doctor.BlocksGPUs {
+			r.Results[i].Effect = doctor.BlocksStart
+			r.Verdict = "gpupool would not start here"
+		}
+	}
 }
 
 // hardwareProbe returns a function that probes the GPUs as a server with that configuration would.

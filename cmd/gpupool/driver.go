@@ -3,7 +3,6 @@ package main
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"hash/fnv"
 	"log/slog"
@@ -13,6 +12,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/gpupool/gpupool/internal/cli/doctor"
 	"github.com/gpupool/gpupool/internal/core/gpu"
 	"github.com/gpupool/gpupool/internal/server/config"
 	"github.com/gpupool/gpupool/internal/site/driver"
@@ -28,8 +28,8 @@ func openDriver(ctx context.Context, cfg config.Config, log *slog.Logger) (name 
 		if err == nil {
 			return "nvidia", gpus, "the NVIDIA GPUs of this machine", nil
 		}
-		if !errors.Is(err, nvidia.ErrNoGPU) {
-			return "", nil, "", fmt.Errorf("%w (run gpupool doctor for details, or use --fake 8xH100-80GB)", err)
+		if err := refuseFake(cfg, err); err != nil {
+			return "", nil, "", err
 		}
 	}
 	d, hardware, err = fakeDriver(cfg.Server.Fake, cfg.Server.Data, log)
@@ -37,9 +37,8 @@ func openDriver(ctx context.Context, cfg config.Config, log *slog.Logger) (name 
 }
 
 func nvidiaDriver(ctx context.Context, cfg config.Config, log *slog.Logger) (driver.Driver, error) {
-	// A build without NVML reports "no GPU" only if nothing suggests that this machine has one.
-	if !nvidia.Built && !kernelModuleLoaded(nvidiaRoot()) && !hasDriverState(nvidiaDir(cfg)) {
-		return nil, nvidia.ErrNoGPU
+	if !nvidia.Built {
+		return nil, doctor.ErrNoNVML
 	}
 	o, err := nvidiaOptions(ctx, cfg, log)
 	if err != nil {
@@ -85,18 +84,6 @@ func nvidiaOptions(ctx context.Context, cfg config.Config, log *slog.Logger) (nv
 
 // nvidiaRoot returns the prefix of /proc and /dev, which only tests set.
 func nvidiaRoot() string { return os.Getenv("GPUPOOL_NVIDIA_ROOT") }
-
-// kernelModuleLoaded reports whether NVIDIA's kernel module is loaded.
-func kernelModuleLoaded(root string) bool {
-	_, err := os.Stat(root + "/proc/driver/nvidia/version")
-	return err == nil
-}
-
-// hasDriverState reports whether package nvidia has stored its state in dir, which shows that real GPUs were used.
-func hasDriverState(dir string) bool {
-	_, err := os.Stat(filepath.Join(dir, "machine.json"))
-	return err == nil
-}
 
 // mpsDir returns the directory for the MPS pipes. A root server uses /run, because tasks that run as other users
 // cannot enter the data directory.
