@@ -199,12 +199,32 @@ func (a *app) install(ctx context.Context, s serviceFlags) error {
 	err = installer.Install(ctx, u, initialConfig(u))
 	switch {
 	case errors.Is(err, systemd.ErrAbsent):
-		return fmt.Errorf("%w. Use your init system to run this (see the unit above): %s serve --config %s --data %s",
-			err, u.Binary, u.Config, u.Data)
+		return fmt.Errorf("%w. Start the server yourself, or from your init system (see the unit above):\n  %s\n"+
+			"In a rented container, keep its data on a volume: see \"Use a rented container without systemd\" in docs/model-recipes.md",
+			err, serveCommand(u, a.Flags.Data))
 	case err == nil && !s.dryRun:
 		a.printNextSteps(u)
 	}
 	return err
+}
+
+// serveCommand returns the command that runs the server without systemd. Nothing was installed, so it names only a file
+// that exists, and only a data directory that the user chose: clients find a server in the default one by themselves.
+func serveCommand(u systemd.Unit, data string) string {
+	quote := func(path string) string {
+		if !strings.ContainsAny(path, " \t'\"\\$`&;|<>()*?[#~!{") {
+			return path
+		}
+		return "'" + strings.ReplaceAll(path, "'", `'\''`) + "'"
+	}
+	command := quote(u.Binary) + " serve"
+	if _, err := os.Stat(u.Config); err == nil {
+		command += " --config " + quote(u.Config)
+	}
+	if data != "" {
+		command += " --data " + quote(data)
+	}
+	return command
 }
 
 func (a *app) serviceRemoveCmd() *cobra.Command {

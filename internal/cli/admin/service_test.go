@@ -1,11 +1,13 @@
 package admin
 
 import (
+	"os"
 	"testing"
 
 	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 	"github.com/gpupool/gpupool/internal/cli/systemd"
 	"github.com/gpupool/gpupool/internal/server/config"
+	"github.com/gpupool/gpupool/internal/site/unittest"
 )
 
 // With the installed configuration, token tenants' tasks do not run as root.
@@ -32,6 +34,14 @@ func TestServiceUpdated(t *testing.T) {
 	if u, err := new(serviceFlags).unit((&app{Env: new(cmdenv.Env)}), systemd.Unit{}); err != nil || u.User != "" || u.Data != serviceData || u.Config != serviceConfig {
 		t.Errorf("the first: %+v, %v", u, err)
 	}
+}
+
+// Without systemd nothing is installed, and serve refuses a configuration file that is missing.
+func TestServeCommandWithoutSystemd(t *testing.T) {
+	u := systemd.Unit{Binary: "/my bin/gpupool", Config: "/not/there.yaml", Data: serviceData}
+	unittest.Equal(t, "by default", serveCommand(u, ""), "'/my bin/gpupool' serve")
+	u.Config = os.DevNull
+	unittest.Equal(t, "with a file and --data", serveCommand(u, "/srv/data"), "'/my bin/gpupool' serve --config /dev/null --data /srv/data")
 }
 
 // journal and doctor default to the installed service, unless another directory or file is given.
