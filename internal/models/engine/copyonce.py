@@ -10,12 +10,14 @@ It is not a --sleep-mode-backend, because vLLM offloads CUDA graphs only under i
 Nothing is imported or changed before gpupool calls the extension, so it cannot fail a start.
 """
 
+from __future__ import annotations  # An engine of unknown version may have a Python as old as 3.8.
+
 import importlib
 import inspect
 import os
 import sys
 from collections.abc import Callable, Collection
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 # These have run in `make test-cuda`.
 QUANTIZATIONS = (None, "fp8", "auto_awq")
@@ -23,8 +25,9 @@ QUANTIZATIONS = (None, "fp8", "auto_awq")
 # Copying the smaller parameters takes less time than checking them.
 LARGE_BYTES = 1 << 20
 
-# The address, size and checksum of each tensor in an allocation.
-Contents = list[tuple[int, int, int]]
+if TYPE_CHECKING:
+    # The address, size and checksum of each tensor in an allocation.
+    Contents = list[tuple[int, int, int]]
 
 
 def checksums(storages: list[Any]) -> list[int]:
