@@ -86,6 +86,7 @@ func (a *app) addModel(ctx context.Context, api *client.Client, s apitype.ModelS
 	if before.ID == s.Name && before.Spec != nil {
 		a.warnDropped(*before.Spec, *cmp.Or(m.Spec, &s))
 	}
+	a.adviseOnEngine(&notes, host, *cmp.Or(m.Spec, &s))
 	// Fit is the server's sizing result. Its engine is "command" for a program that is not a known inference engine.
 	if m.Fit != nil && m.Fit.Engine == "command" && !strings.Contains(strings.Join(slices.Concat(s.Command, s.Env), " "), "PORT") {
 		a.PrintErrln("note: the command does not contain $PORT, so its engine must read the port from that environment variable")

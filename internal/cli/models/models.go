@@ -23,7 +23,8 @@ import (
 // app holds the commands of this package.
 type app struct {
 	*cmdenv.Env
-	releaseDownload func() // see holdDownload
+	releaseDownload func()   // see holdDownload
+	advised         []string // see adviseOnEngine
 }
 
 // Commands returns gpupool models.

@@ -91,6 +91,10 @@ func (a *app) setModel(ctx context.Context, api *client.Client, c *cobra.Command
 	if onlyFlags && m.Spec != nil {
 		a.PrintErrln("command:", format.List(m.Spec.Command, " ", shellWord))
 	}
+	if m.Spec != nil && before.Spec != nil && cmp.Or(m.Spec.Command...) != cmp.Or(before.Spec.Command...) { // It has another program.
+		host, _ := api.ModelHost(ctx, m.Spec.Pool) // An older server lacks this route, and is treated as remote.
+		a.adviseOnEngine(a.Err, host, *m.Spec)
+	}
 	a.PrintErrf("%s%s", notes, carryOverNote(before, m, given.Command, update.Fields))
 	return a.reportModel(ctx, api, m, flags.wait, changeLines(before, m, changeHeadline(before, m))...)
 }

@@ -232,8 +232,11 @@ func (a *app) download(ctx context.Context, api *client.Client, host apitype.Mod
 			_, err = api.Model(ctx, cmp.Or(trial.Base, trial.Name))
 		} else if host.URL != "" { // An older server has no dry run.
 			trial.Command = append([]string{program}, trial.Command...)
-			trial.Dir = cmp.Or(trial.Dir, cache) // The server checks that the engine's user can read it.
-			err = api.CheckModel(ctx, trial)
+			trial.Dir = cmp.Or(trial.Dir, cache)   // The server checks that the engine's user can read it.
+			passShellEnv(io.Discard, host, &trial) // It may hold the engine's compiler.
+			if err = api.CheckModel(ctx, trial); err == nil {
+				a.adviseOnEngine(a.Err, host, trial)
+			}
 		}
 		if err != nil {
 			return nil, err

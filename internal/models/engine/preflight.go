@@ -37,9 +37,11 @@ func (k Kind) Preflight(ctx context.Context, command, env []string, driver strin
 		}
 		cuda13, env = strings.Contains(imageEnv, "CUDA_VERSION=13"), append(c.env(env), imageEnv)
 	} else if k.MustFitGPU {
-		packages := programPath(command, env) + "/../../lib/python3.??/*-packages/"
-		found, _ := filepath.Glob(filepath.Clean(packages + "nvidia_cuda_runtime*.dist-info")) // A malformed pattern matches nothing.
-		cuda13 = len(found) == 1 && strings.Contains(filepath.Base(found[0]), "-13.")
+		in := findInstallation(command, env)
+		if err := k.checkToolchain(in, env, driver != ""); err != nil {
+			return err
+		}
+		cuda13 = strings.HasPrefix(in.version("nvidia_cuda_runtime*"), "13.")
 	}
 	release := driverRelease().FindString(driver)
 	if cuda13 && release != "" && !versionAtLeast(release, 580, 0) && !slices.ContainsFunc(env, forwardCompatible().MatchString) {

@@ -42,13 +42,13 @@ def engine() -> None:
 
 
 if __name__ == "__main__":
-    with ZipFile(Path(__file__).with_name("vllm-0-py3-none-any.whl"), "w") as wheel:
+    with ZipFile(Path(__file__).with_name("vllm-0.36.0-py3-none-any.whl"), "w") as wheel:
         wheel.write(__file__, "standins.py")
         for file, text in {
-            "METADATA": "Metadata-Version: 2.1\nName: vllm\nVersion: 0\n",
+            "METADATA": "Metadata-Version: 2.1\nName: vllm\nVersion: 0.36.0\n",
             "WHEEL": "Wheel-Version: 1.0\nRoot-Is-Purelib: true\n",
             "RECORD": "",
             "entry_points.txt": "[console_scripts]\nvllm = standins:engine\nninja = standins:engine\n",
         }.items():
-            wheel.writestr(f"vllm-0.dist-info/{file}", text)
+            wheel.writestr(f"vllm-0.36.0.dist-info/{file}", text)
     ThreadingHTTPServer(("127.0.0.1", 8000), Hub).serve_forever()
