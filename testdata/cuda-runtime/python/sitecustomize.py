@@ -51,7 +51,13 @@ def skip_triton(module: Any) -> None:
     """Only saves time: kernels that would do nothing are not compiled."""
     if not os.getenv("CUDA_STANDIN_COMPILE"):
         kernel = types.SimpleNamespace(_init_handles=lambda: None, n_regs=32, n_spills=0, metadata=types.SimpleNamespace(shared=0))
-        module.JITFunction.run = lambda *args, **kwargs: kernel
+
+        def run(*args: Any, **kwargs: Any) -> Any:
+            if os.getenv("CUDA_STANDIN_BUILD_TRITON"):
+                module.driver.active.get_current_device()  # As in the real method, this first compiles backends/nvidia/driver.c.
+            return kernel
+
+        module.JITFunction.run = run
 
 
 @after_import("vllm.v1.kv_offload.cpu.shared_offload_region")
@@ -119,6 +125,8 @@ def supply_tokens(module: Any) -> None:
         n, output = batch.num_reqs, result[0]
         position = batch.num_computed_tokens_np[:n].astype(np.int64) + batch.num_scheduled_tokens[:n]
         tokens = (1000 + (weights + position) % 2000)[:, None]
+        if period := int(os.getenv("CUDA_STANDIN_END_EVERY", "0")):
+            tokens[position % period == 0] = self.model_config.hf_config.eos_token_id
         store(output.sampled_token_ids, tokens)
         store(output.num_sampled, position >= batch.prefill_len_np[:n])
         store(output.num_rejected, 0)
