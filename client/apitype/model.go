@@ -97,7 +97,20 @@ type Model struct {
 	History    []ModelHistoryEntry `json:"history,omitempty" doc:"Its last revisions, oldest first; for operators and admins, and not in lists"`
 
 	Cache *ModelCache `json:"cache,omitempty" doc:"KV cache and prefix cache statistics; absent unless the engines report them, as vLLM and SGLang do"`
+
+	PauseCheck string `json:"pause_check,omitempty" enum:"failed,pending,unchecked,passed" doc:"Whether its answers survive a sleep with requests in flight; the worst result among its engines. Absent if they cannot pause, or none has run"`
 }
+
+// The results of the check of a model's pause.
+const (
+	PauseFailed    = "failed"    // its engines sleep only between requests
+	PausePending   = "pending"   // likewise, until one has slept and woken
+	PauseUnchecked = "unchecked" // the check could not tell, and its requests are paused
+	PausePassed    = "passed"
+)
+
+// PauseResults lists them, the worst first.
+func PauseResults() []string { return []string{PauseFailed, PausePending, PauseUnchecked, PausePassed} }
 
 // ModelCache is the use of a model's KV caches.
 type ModelCache struct {

@@ -34,7 +34,8 @@ type request struct {
 	MaxTokens int64           `json:"max_tokens"`
 	Stream    bool            `json:"stream"`
 	Options   struct {
-		Usage bool `json:"include_usage"`
+		Usage      bool `json:"include_usage"`
+		Continuous bool `json:"continuous_usage_stats"`
 	} `json:"stream_options"`
 }
 
@@ -46,6 +47,13 @@ type sequence struct {
 
 	promptTokens int
 	held         int // tokens that it has in the KV cache
+
+	copies    []string // see continuation
+	streams   bool
+	wakes     int  // the engine's count of sleeps at its last token
+	resumed   bool // it has been through a sleep
+	lastToken string
+	erased    bool // see damage
 
 	// engine.compute uses these to simulate the time of each token.
 	tokens int       // generated so far
@@ -67,6 +75,7 @@ func (e *engine) resolve(w http.ResponseWriter, req request) (s sequence, ok boo
 		return s, false
 	}
 	s.prompt = s.adapter + req.Salt + string(req.Messages) + string(req.Prompt)
+	s.copies, s.streams = continuation(req.Prompt), req.Stream
 	s.promptTokens = max(strings.Count(s.prompt, " "), minPromptTokens)
 	return s, true
 }
@@ -75,7 +84,7 @@ func (e *engine) resolve(w http.ResponseWriter, req request) (s sequence, ok boo
 // sleeping engine rejects the request, unless its sleep mode (e.pause) is keep (v1/engine/async_llm.py, pause_generation).
 func (e *engine) admit(ctx context.Context, s *sequence) (leave func(), admitted bool) {
 	e.update(func() {
-		s.aborts = e.aborts
+		s.aborts, s.wakes = e.aborts, e.sleeps
 		admitted = e.pause == "" || e.pause == "keep"
 		if admitted {
 			e.running++
@@ -132,6 +141,7 @@ func (e *engine) step(ctx context.Context, s *sequence) string {
 	if e.aborts != s.aborts || ctx.Err() != nil {
 		return ""
 	}
+	s.wakes = e.sleeps
 	s.held++
 	e.heldTokens++
 	if cached := cmp.Or(e.prefixes[s.prompt], e.hostPrefixes[s.prompt], e.weights); cached != e.weights {
@@ -146,14 +156,25 @@ func (e *engine) step(ctx context.Context, s *sequence) string {
 	return e.weights + s.adapter
 }
 
-// generate emits tokens of the form "WEIGHTS+ADAPTER#N " and returns their number and the finish reason.
+// generate emits tokens of the form "WEIGHTS+ADAPTER#N ", or copies words, and returns their number and the finish reason.
 func (e *engine) generate(ctx context.Context, s *sequence, limit int64, emit func(string)) (int64, string) {
 	for n := range limit {
+		// Tokens take no time by default, so a streamed copy would end before any sleep could begin.
+		if s.copies != nil && s.streams && !s.resumed && n > copiedRun {
+			time.Sleep(throttledPace)
+		}
+		wakes := s.wakes
 		source := e.step(ctx, s)
 		if source == "" {
 			return n, "abort"
 		}
-		emit(fmt.Sprintf("%s#%d ", source, n))
+		token := fmt.Sprintf("%s#%d ", source, n)
+		if s.copies != nil && !strings.HasPrefix(source, garbage) {
+			token = " " + s.copies[int(n)%len(s.copies)]
+		}
+		resumes := n > 0 && s.wakes != wakes
+		s.resumed = s.resumed || resumes
+		emit(s.damage(os.Getenv("STANDIN_PAUSE_FAULT"), token, resumes))
 	}
 	return limit, "length"
 }
@@ -185,6 +206,9 @@ func (e *engine) handleCompletion(w http.ResponseWriter, r *http.Request) {
 	out := response{w: w, model: e.opts.servedNames()[0], chat: strings.Contains(r.URL.Path, "chat"), stream: req.Stream}
 	if s.adapter != "" {
 		out.model = req.Model
+	}
+	if req.Options.Usage && req.Options.Continuous { // entrypoints/openai/completion/serving.py
+		out.promptTokens = s.promptTokens
 	}
 	leave, ok := e.admit(r.Context(), &s)
 	if !ok {
@@ -235,6 +259,8 @@ type response struct {
 	model        string
 	chat, stream bool
 	text         strings.Builder
+
+	promptTokens, tokens int // promptTokens is set if each chunk has the usage
 }
 
 func (r *response) body(text string, reason any) object {
@@ -266,7 +292,11 @@ func (r *response) send(chunk object) {
 
 func (r *response) add(token string) {
 	if r.stream {
-		r.send(r.body(token, nil))
+		chunk := r.body(token, nil)
+		if r.tokens++; r.promptTokens > 0 {
+			chunk["usage"] = object{"prompt_tokens": r.promptTokens, "completion_tokens": r.tokens, "total_tokens": r.promptTokens + r.tokens}
+		}
+		r.send(chunk)
 		return
 	}
 	r.text.WriteString(token)

@@ -2,6 +2,7 @@ package catalog
 
 import (
 	"cmp"
+	"reflect"
 
 	"github.com/gpupool/gpupool/internal/models/cost"
 	"github.com/gpupool/gpupool/internal/models/endpoint"
@@ -37,6 +38,9 @@ func (l Learned) Merge(next Learned) Learned {
 	l.CannotSleep = cmp.Or(l.CannotSleep, next.CannotSleep)
 	l.CannotRestOnDisk = cmp.Or(l.CannotRestOnDisk, next.CannotRestOnDisk)
 	l.CopyOnceFailure = cmp.Or(l.CopyOnceFailure, next.CopyOnceFailure)
+	for _, c := range next.PauseChecks {
+		l.PauseChecks = l.PauseChecks.With(c)
+	}
 	l.Route, l.ContextTokens = cmp.Or(next.Route, l.Route), cmp.Or(next.ContextTokens, l.ContextTokens)
 	l.MaxKVMiB = next.MaxKVMiB
 	l.OOMDeviceMiB = max(l.OOMDeviceMiB, next.OOMDeviceMiB)
@@ -45,3 +49,6 @@ func (l Learned) Merge(next Learned) Learned {
 	}
 	return l
 }
+
+// Equal reports whether two records are the same.
+func (l Learned) Equal(x Learned) bool { return reflect.DeepEqual(l, x) }

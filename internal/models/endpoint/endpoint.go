@@ -301,6 +301,11 @@ func (e *Endpoint) setModels(all []*Model) {
 		if l.registered {
 			changed.Workers = append(changed.Workers, l.describe(nil))
 		}
+		for _, s := range l.slots { // map order is irrelevant: the iterations are independent
+			if l.followPauseChecks(s) {
+				e.dirty[l] = true
+			}
+		}
 	}
 	e.step(changed)
 }

@@ -5,6 +5,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/models/cost"
 	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 )
 
 // LearnedMemory holds what was learned from a model's engines. Memory figures are for each GPU. Zero means unknown.
@@ -19,6 +20,8 @@ type LearnedMemory struct {
 
 	CannotRestOnDisk string `json:"cannot_rest_on_disk,omitempty"` // see protocol.Status
 	CopyOnceFailure  string `json:"copy_once_failure,omitempty"`   // likewise
+
+	PauseChecks protocol.PauseChecks `json:"pause_checks,omitempty"`
 
 	Route         string `json:"route,omitempty"`          // see protocol.ProbeResult
 	ContextTokens int    `json:"context_tokens,omitempty"` // likewise
@@ -40,6 +43,8 @@ func (l *workerLink) publishLearnedMemory(ev schedule.EngineObserved) {
 	if status := statusOf(l.report, ev.EngineName); status.Launch == m.Launch { // The engine may be of an earlier revision.
 		learned.CannotSleep = status.CannotSleep
 		learned.CannotRestOnDisk, learned.CopyOnceFailure = status.CannotRestOnDisk, status.CopyOnceFailure
+		status.PauseCheck.GPUKind = l.GPUKind
+		learned.PauseChecks = learned.PauseChecks.With(status.PauseCheck)
 		learned.Route, learned.ContextTokens = status.Probed.Route, status.Probed.ContextTokens
 		if !m.Unproven && m.AnsweredRoute == "" { // No probe has told, so its clients' route stands in.
 			learned.Route = cmp.Or(learned.Route, l.e.answers[m.Name].route)

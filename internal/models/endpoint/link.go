@@ -176,6 +176,7 @@ func (l *workerLink) sendDesiredState() {
 		}
 		if s.State != schedule.Cold {
 			s.Adapters, s.MayRefuseSleep = s.wantedAdapters(desired.Revision), true
+			l.followPauseChecks(s)
 			desired.Engines = append(desired.Engines, s.Engine)
 		}
 	}

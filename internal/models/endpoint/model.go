@@ -50,6 +50,8 @@ type Model struct {
 	NoSleep      bool // see protocol.Engine
 	NoDisk       bool // likewise
 
+	PauseChecks protocol.PauseChecks // on all kinds of GPUs
+
 	CopyOnceFailure string // see protocol.Engine
 	Wrapped         bool   // its worker must reach into a container or a script, which takes protocol version 3
 	LoRA            engine.LoRA

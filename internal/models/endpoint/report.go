@@ -66,6 +66,9 @@ func (l *workerLink) applyReport(r protocol.Report) {
 	l.finishInherited(r)
 	for _, s := range r.Engines {
 		l.forwardProbe(s, statusOf(before, s.ReplicaName).Probed)
+		if s.PauseCheck != statusOf(before, s.ReplicaName).PauseCheck { // The scheduler may have heard of no change.
+			l.publishLearnedMemory(schedule.EngineObserved{EngineName: s.ReplicaName})
+		}
 		if s.Stalled != statusOf(before, s.ReplicaName).Stalled {
 			l.e.step(schedule.StartStalled{Worker: l.workerID(), EngineName: s.ReplicaName, Stalled: s.Stalled})
 		}
@@ -241,6 +244,8 @@ func (l *workerLink) engineEvent(s protocol.Status) schedule.EngineObserved {
 
 		SwitchFailure: s.SwitchFailure,
 		SleepRefused:  s.SleepRefused,
+
+		SuspectHostCache: s.PauseCheck.Failed() && s.OffloadMiB > 0,
 	}
 	if m := l.e.models[s.ReplicaName]; l.report.ProtocolVersion == 0 && m != nil {
 		ev.CanSleep = m.Memory.CanSleep

@@ -49,6 +49,7 @@ func (e *Endpoint) withState(m *Model, s apitype.Model) apitype.Model {
 	s.Loading = e.loading[m.Name]
 	s.Unloading = e.Scheduler.Retiring(m.Name)
 	s.Cache = e.cacheOf(m.Name)
+	s.PauseCheck = e.worstPauseCheck(m).Result
 	if pending, failure := e.Scheduler.Rollout(m.Name); pending && e.Scheduler.OnlyEvacuates(m.Name) {
 		s.Reason = strings.TrimSuffix("moving off a cordoned GPU: "+cmp.Or(failure, e.Scheduler.RolloutWaits(m.Name)), ": ")
 	} else if pending && !e.Scheduler.OnlyResizes(m.Name) {
@@ -118,9 +119,15 @@ func (e *Endpoint) replicas(m *Model) (all []apitype.ModelCopy) {
 	return all
 }
 
-// DescribeSleep returns a sentence for each kind of sleep that a model's running engines use, and for a failed loader.
+// DescribeSleep returns a sentence for each kind of sleep that a model's running engines use, for the check of its
+// pause, and for a failed loader.
 func (e *Endpoint) DescribeSleep(model string) (sentences []string) {
 	e.runInLoopAndWait(func() {
+		if m := e.models[model]; m != nil {
+			if sentence := describePause(e.worstPauseCheck(m)); sentence != "" {
+				sentences = append(sentences, sentence)
+			}
+		}
 		for _, l := range e.workers { // map order is irrelevant: sorted below
 			for _, s := range l.report.Engines {
 				if schedule.ModelOf(s.ReplicaName) != model {

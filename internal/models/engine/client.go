@@ -63,7 +63,8 @@ func (c *Client) post(ctx context.Context, path string, request, response any) (
 	return json.Unmarshal(body, response)
 }
 
-func (c *Client) do(ctx context.Context, method, path string, body []byte) ([]byte, error) {
+// send returns the response to a request, whatever its status. The caller closes its body.
+func (c *Client) send(ctx context.Context, method, path string, body []byte) (*http.Response, error) {
 	r, err := http.NewRequestWithContext(ctx, method, c.BaseURL+path, bytes.NewReader(body))
 	if err != nil {
 		return nil, err
@@ -73,7 +74,11 @@ func (c *Client) do(ctx context.Context, method, path string, body []byte) ([]by
 	if c.Key != "" {
 		r.Header.Set("Authorization", "Bearer "+c.Key)
 	}
-	resp, err := http.DefaultClient.Do(r)
+	return http.DefaultClient.Do(r)
+}
+
+func (c *Client) do(ctx context.Context, method, path string, body []byte) ([]byte, error) {
+	resp, err := c.send(ctx, method, path, body)
 	if err != nil {
 		return nil, err
 	}

@@ -23,6 +23,9 @@ type Answer struct {
 	Usage struct {
 		PromptTokens int64 `json:"prompt_tokens"`
 	}
+
+	// RefusedText says that the engine refused to generate. A probe that times out leaves that open.
+	RefusedText bool `json:"-"`
 }
 
 // Probe asks the base model for a few greedy tokens or, if it generates none, for an embedding or a score. An engine
@@ -44,15 +47,13 @@ func (c *Client) Probe(ctx context.Context, abilities Abilities) (a Answer, err 
 		if _, refused := errors.AsType[*StatusError](err); !refused {
 			return a, err
 		}
+		a.RefusedText = true
 	}
 	return a, nil
 }
 
 // IsZero reports whether the engine gave nothing to compare.
 func (a Answer) IsZero() bool { return len(a.Choices)+len(a.Data) == 0 }
-
-// IsText reports whether the engine generates text, rather than embeddings or scores.
-func (a Answer) IsText() bool { return len(a.Choices) > 0 }
 
 // HasLogprobs reports whether the answer lists the likely alternatives to its tokens.
 func (a Answer) HasLogprobs() bool { return len(a.Choices) > 0 && len(a.Choices[0].Logprobs.Top) > 0 }

@@ -203,7 +203,8 @@ type (
 		Suspended bool // it is asleep with its start incomplete
 		Unproven  bool // it has not answered a probe
 
-		SleepRefused bool // it was told to sleep, and stays awake because it could not pause its requests
+		SleepRefused     bool // it was told to sleep, and stays awake because it could not pause its requests
+		SuspectHostCache bool // it has a host cache, and its model has failed the check of its pause
 
 		GPUMiB  int64 // held now on each device
 		HostMiB int64

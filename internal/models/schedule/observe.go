@@ -41,7 +41,11 @@ func (s *Scheduler) observe(ev EngineObserved) {
 			s.completeChange(e, ev)
 		}
 		e.applyMeasurements(ev)
-		e.CanRestOnDisk = ev.CanRestOnDisk // It loses this if its files change.
+		e.CanRestOnDisk = ev.CanRestOnDisk                     // It loses this if its files change.
+		e.CanSleepMidRequest = ev.CanSleepMidRequest || w.Fake // The verdict on its pause comes after a wake.
+	}
+	if e != nil && ev.SuspectHostCache { // Later turns of conversations would resume from it too.
+		e.retire(because(Failed, "a pause damaged its answers, so it starts again without a cache in host memory"))
 	}
 }
 

@@ -201,7 +201,8 @@ func TestRealVLLMPauseAndAdapters(t *testing.T) {
 	h.patience = 30 * time.Minute
 	e.LoRA = engine.LoRA{Slots: 2, Rank: 4}
 	e.Adapters = []engine.Adapter{{Name: "one", Path: models + "/adapter1"}, {Name: "two", Path: models + "/adapter2"}}
-	s := checkAdapters(h, e)
+	checkAdapters(h, e)
+	s := h.verdict(e)
 	if !s.CanSleepMidRequest || s.CanReloadWeights || s.Version == "" {
 		t.Errorf("got %+v, want a version, a pause, and no reloading with adapters", s)
 	}

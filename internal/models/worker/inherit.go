@@ -31,7 +31,8 @@ func (w *worker) beginTerm(id string) {
 	}
 	open := proc.Connections()
 	for _, r := range w.replicas { // map order is irrelevant: the iterations are independent
-		if r.ready {
+		// An engine that sleeps with a trial of its pause has no requests but the worker's own.
+		if r.ready && (r.pause.trial == nil || r.pause.resumed) {
 			r.inherited = open[r.Port]
 		}
 	}

@@ -41,6 +41,8 @@ func TestSleep(t *testing.T) {
 			}
 			h, e := newHarness(t, o), mock(c.kind, "m", gpu, c.env)
 			s := h.move(e, awake)
+			e.PauseChecks = passedPause(s)
+			s = h.move(e, awake)
 			if s.CanSleep != c.sleeps || s.CanSleepMidRequest != c.pauses || s.GPUMiB < 4000 || s.HostMiB == 0 {
 				t.Errorf("got %+v, want %+v and its memory", s, c)
 			}

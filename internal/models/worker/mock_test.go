@@ -53,6 +53,7 @@ type mockEngine struct {
 	paused   bool
 	stuck    bool // paused by a sleep that it refused
 	requests int
+	sleeps   int
 	refusals int // further sleeps that it refuses while it has requests
 	adapters map[string]string
 }
@@ -173,11 +174,16 @@ func (m *mockEngine) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		Path     string `json:"lora_path"`
 		Kwargs   map[string]string
 		Logprobs int
+		copyRequest
 	}
 	json.NewDecoder(r.Body).Decode(&body) //nolint:errcheck // most requests have no body
 	fmt.Println(r.Method, r.URL, body.Name)
 	if strings.HasSuffix(body.Path, ".slow") { // an adapter that loads once its file exists
 		engine.Poll(r.Context(), func() (bool, error) { _, err := os.Stat(body.Path); return err == nil, nil }) //nolint:errcheck // the client left
+	}
+	if body.IgnoreEOS && body.Salt != "" {
+		m.copyWords(w, r, body.copyRequest)
+		return
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -294,7 +300,8 @@ func (m *mockEngine) serveSleep(w http.ResponseWriter, r *http.Request, mode str
 			m.refuseSleep(w)
 			return
 		}
-		if m.fault == "dies sleeping" { // SGLang issue 24697
+		m.sleeps++
+		if m.fault == "dies sleeping" || m.fault == "dies pausing" && m.requests > 0 { // SGLang issue 24697
 			die("CUDA error: an illegal memory access was encountered")
 		}
 		if r.URL.Query().Get("level") == "2" { // vllm/v1/worker/gpu_worker.py

@@ -48,6 +48,7 @@ func (r *replica) mayRefuseSleep() bool {
 
 // refuseSleep leaves the engine awake, although the server asked in a revision that it sleep.
 func (r *replica) refuseSleep(revision uint64, why error) {
+	r.pause.abandon()
 	r.ChangingTo, r.refusedRevision = "", revision
 	r.process.output.note("the engine finishes its requests before it sleeps, because %s", why)
 }

@@ -12,6 +12,7 @@ func refusing(t *testing.T, kind, times string) (*harness, protocol.Engine, prot
 	t.Parallel()
 	h, e := newHarness(t, Options{}), mock(kind, "m")
 	s := h.move(e, awake)
+	e.PauseChecks = passedPause(s)
 	h.poke(s, "/begin")
 	h.poke(s, "/refuse?"+times)
 	e.Busy, e.MayRefuseSleep = true, true

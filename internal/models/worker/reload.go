@@ -51,6 +51,8 @@ func (w *worker) takeOver(r, donor *replica) {
 	}
 
 	// Move the process to r, and leave the donor cold.
+	donor.pause.abandon()
+	donor.pause = pauseWatch{}
 	r.processState = donor.processState
 	r.Port = donor.Port
 	r.KVMiB = donor.KVMiB

@@ -54,7 +54,9 @@ type processState struct {
 	triedLoader    string // see protocol.Engine.TryLoader; from that wake until the next sleep
 	wakesSinceLoad int    // from host memory, since it last read its weights
 
-	refusedRevision uint64 // the Engine.StateRevision of a sleep that it refused; 0 once it has slept
+	pause           pauseWatch
+	sleptWith       engine.Abilities // those that its present or last sleep used, which its wake must use too
+	refusedRevision uint64           // the Engine.StateRevision of a sleep that it refused; 0 once it has slept
 
 	inferredMiB map[inferredKey]int64 // see infer.go
 
@@ -293,14 +295,18 @@ func (w *worker) status(r *replica) protocol.Status {
 	}
 	h := w.historyOf(r.want)
 	s.CannotSleep, s.CannotRestOnDisk, s.CopyOnceFailure = h.cannotSleep, h.cannotRestOnDisk, h.copyOnceFailure
-	if r.ready {
+	if !r.ready { // The engine may have died of the check.
+		s.PauseCheck = w.failedPause(r.want)
+	} else {
 		s.Version, s.CanReloadWeights = r.abilities.Version, r.abilities.CanReloadWeights
 		s.RoundsUpPinnedMemory = r.roundsUpPinnedMemory
 		s.CanSleep = w.o.FakeGPUs || r.abilities.CanSleep || w.canCheckpoint(r)
-		s.CanSleepMidRequest = w.o.FakeGPUs || r.abilities.CanSleepMidRequest && r.refusedRevision == 0
+		s.PauseCheck = w.pauseCheck(r)
+		s.CanSleepMidRequest = w.o.FakeGPUs || s.PauseCheck.AllowsPause() && r.refusedRevision == 0
 		s.SleepRefused = r.refusesSleep()
 		if !w.maySleep(r.want) {
 			s.CanSleep, s.CanSleepMidRequest, s.CanReloadWeights = false, false, false
+			s.PauseCheck = protocol.PauseCheck{}
 		}
 		s.StockSleep = cmp.Or(r.abilities.StockSleep, r.process.output.stockSleepReason())
 		s.CopiesOnce = r.abilities.CopiesOnce && s.StockSleep == ""

@@ -26,6 +26,10 @@ const (
 // sleep frees an engine's GPU memory by the first method that applies: SIGSTOP on fake GPUs, the engine's own sleep
 // mode, or a CUDA checkpoint. Otherwise it stops the engine.
 func (w *worker) sleep(r *replica) {
+	if w.pauseCheck(r).Failed() && r.mayRefuseSleep() { // The server planned this pause before it had the verdict.
+		r.refuseSleep(r.want.StateRevision, errors.New("its pause has failed the check"))
+		return
+	}
 	var freeGPU func(context.Context) error
 	if r.sleptToDisk != r.want.ToDisk { // What was measured and checked holds only for the other kind of sleep.
 		r.sleptToDisk, r.checkedAt = r.want.ToDisk, time.Time{}
@@ -54,12 +58,19 @@ func (w *worker) sleep(r *replica) {
 
 // sleeper returns the function that puts a replica to sleep through its engine's own sleep mode.
 func (w *worker) sleeper(r *replica, toDisk bool) func(context.Context) error {
-	p, abilities, gpus, skipMemoryCheck := r.process, r.abilities, w.locksOf(r), r.canSkipMemoryCheck()
+	r.pause.abandon()
+	r.sleptWith = r.abilities
+	// An engine whose pause has failed finishes its requests, and drops any host cache.
+	r.sleptWith.CanSleepMidRequest = r.abilities.CanSleepMidRequest && !w.pauseCheck(r).Failed()
+	p, abilities, gpus, skipMemoryCheck := r.process, r.sleptWith, w.locksOf(r), r.canSkipMemoryCheck()
 	sleep := p.kind.Sleep
 	if toDisk {
 		sleep = p.kind.SleepToDisk
 	}
 	sleep = retryRefusals(p, sleep, r.mayRefuseSleep())
+	if !toDisk && w.needsPauseTrial(r) {
+		sleep = w.withPauseTrial(r, sleep)
+	}
 	return func(ctx context.Context) error {
 		for _, gpu := range gpus {
 			gpu.RLock()
@@ -186,6 +197,10 @@ func (w *worker) wake(r *replica) {
 		r.wakesSinceLoad, r.triedLoader = 0, r.want.TryLoader
 		wake, timeout = w.diskWaker(r, ""), cmp.Or(r.want.StartTimeout, schedule.DefaultStartTimeout)
 	}
+	if r.pause.trial != nil {
+		r.pause.trial.Mark()
+		r.pause.resumed = true
+	}
 	firstSkippedCopy := r.abilities.CopiesOnce && r.wakesSinceLoad == 2
 	// Every reload is checked, because a probe costs little beside it.
 	if r.sleptToDisk || firstSkippedCopy || r.checkedAt.IsZero() || r.want.CheckRevision > r.spec.CheckRevision {
@@ -211,6 +226,9 @@ func (w *worker) wake(r *replica) {
 			r.checkpointed = false
 			r.missedChecks = 0
 			r.process.output.clearFailureLines()
+			if r.pause.trial != nil {
+				w.judgePause(r)
+			}
 		},
 	})
 }
@@ -218,7 +236,7 @@ func (w *worker) wake(r *replica) {
 // waker returns the function that wakes a replica, which depends on how it was put to sleep.
 func (w *worker) waker(r *replica) func(context.Context) error {
 	p := r.process
-	abilities := r.abilities
+	abilities := r.sleptWith
 	frozen := r.frozen
 	freezer := w.freezer(r)
 	return func(ctx context.Context) (err error) {

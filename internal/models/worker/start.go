@@ -58,7 +58,7 @@ func (w *worker) start(r *replica) {
 	}
 
 	e := r.want
-	if r.attempt.noOffload {
+	if r.attempt.noOffload || w.failedPause(e).Failed() { // The cache may be what damaged the answers.
 		e.OffloadMiB = 0
 	}
 	rejected := slices.Concat(w.unsupported[commandKey(e)], r.attempt.rejectedOptions)
@@ -197,7 +197,7 @@ func (w *worker) resumeAndAwaitReady(r *replica) {
 			r.abilities = abilities
 			// Only generation is known to resume. A sleep erases the query that a late-interaction reranker has cached, and
 			// its remaining documents then crash vLLM (v1/pool/late_interaction_runner.py).
-			r.abilities.CanSleepMidRequest = abilities.CanSleepMidRequest && answer.IsText()
+			r.abilities.CanSleepMidRequest = abilities.CanSleepMidRequest && !answer.RefusedText
 			if abilities.StockSleep != "" {
 				r.abilities.StockSleep = cmp.Or(w.copyOnceFailure(e), abilities.StockSleep)
 				p.output.note("using the stock sleep, because %s", r.abilities.StockSleep)

@@ -30,6 +30,7 @@ func (w *worker) stop(r *replica, cause error) {
 	p, ready, others := r.process, r.ready, w.processes()
 	revision := max(w.want.Revision, 1) // At least 1, since a failedRevision of 0 means no failure.
 	changes := w.stateChangeCount + 2   // This stop's beginning and end.
+	r.pause.abandon()
 	var after sample
 	w.begin(r, operation{
 		to: schedule.Cold, timeout: switchTimeout,

@@ -49,6 +49,9 @@ type history struct {
 	switchFailures   int           // failed sleeps and wakes since the last good wake
 	startFailures    int           // failed starts in a row
 	maxSequences     int           // see engine.Setup
+
+	pauseChecks   protocol.PauseChecks // see pausecheck.go
+	pauseFailures int                  // failed sleeps and wakes during a trial of the pause
 }
 
 func (w *worker) historyOf(e protocol.Engine) *history {
@@ -137,6 +140,9 @@ func (w *worker) blameSleep(r *replica, err error) {
 	isOOM = isOOM && (!r.sleptToDisk || w.isCrowded()) // A reload may need more memory than its engine has, every time.
 	excused := !r.ready || isOOM || errors.Is(err, errFilesChanged) || strings.Contains(err.Error()+output.summary(), "Memory usage increased")
 	afterReload := r.sleptToDisk && r.ChangingTo != schedule.Asleep
+	if r.pause.trial != nil && !excused && !errors.Is(err, errMismatch) {
+		w.blamePause(r, output.explain(err))
+	}
 	switch {
 	case r.triedLoader != "": // The next engine has its own loader again.
 	case afterReload && r.process.hasFastLoader() && !errors.Is(err, errFilesChanged): // The default loader may still work.

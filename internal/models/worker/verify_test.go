@@ -26,7 +26,7 @@ func (h *harness) wantCannotSleep(e protocol.Engine, why string) {
 func TestGarbageIsCaught(t *testing.T) {
 	for _, goodWakes := range []int{0, recheckWakes} {
 		h, e := newHarness(t, Options{}), mock("vllm", "m")
-		h.move(e, awake)
+		e.PauseChecks = passedPause(h.move(e, awake))
 		for range goodWakes {
 			h.move(e, asleep)
 			h.move(e, awake)

@@ -18,6 +18,7 @@ type modelMetrics struct {
 	ttft, interToken                           *prometheus.HistogramVec
 	states, kvUse, prefixHits, gpus, keyExpiry *prometheus.GaugeVec
 	missingCopies, failed, problems            *prometheus.GaugeVec
+	pauseChecks                                *prometheus.GaugeVec
 	waiting, switches                          prometheus.Gauge
 
 	names labelLimiter // limits the model label; guarded by Metrics.mu
@@ -52,6 +53,8 @@ func (m *Metrics) newModels() *modelMetrics {
 			"(needed, an estimate), and that the models in use would need packed by memory (static) or each on its own (dedicated).", "placement"),
 		missingCopies: m.gauge("gpupool_model_missing_copies",
 			"Replicas that a model lacks of its min_copies, or of the one that a pin keeps awake.", "model"),
+		pauseChecks: m.gauge("gpupool_model_pause_check",
+			"1 for the result of the check of a model's pause: passed, failed, unchecked (it could not tell) or pending.", "model", "result"),
 		failed:    m.gauge("gpupool_model_rollout_failed", "1 while a model's latest change has failed, or its files cannot be prepared.", "model"),
 		problems:  m.gauge("gpupool_model_config_problem", "1 while a model's entry in the configuration file is not in effect.", "model"),
 		keyExpiry: m.gauge("gpupool_key_expiry_seconds", "Time until a tenant's next inference key expires.", "tenant"),
@@ -112,7 +115,9 @@ func (m *Metrics) CountTransition(model string, t apitype.ModelTransition) {
 func (m *Metrics) SetModels(all map[string]apitype.Model, switches uint64) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	for _, vec := range []*prometheus.GaugeVec{m.models.kvUse, m.models.prefixHits, m.models.missingCopies, m.models.failed, m.models.problems} {
+	for _, vec := range []*prometheus.GaugeVec{
+		m.models.kvUse, m.models.prefixHits, m.models.missingCopies, m.models.failed, m.models.problems, m.models.pauseChecks,
+	} {
 		vec.Reset()
 	}
 	states, waiting := map[string]int{}, 0
@@ -120,6 +125,9 @@ func (m *Metrics) SetModels(all map[string]apitype.Model, switches uint64) {
 		states[x.State]++
 		waiting += x.Waiting
 		m.models.addShortfalls(name, x)
+		if x.PauseCheck != "" {
+			m.models.pauseChecks.WithLabelValues(m.models.names.value(name), x.PauseCheck).Inc()
+		}
 		if x.Cache != nil && m.models.names.value(name) == name { // Skip the models beyond the label limit.
 			m.models.kvUse.WithLabelValues(name).Set(x.Cache.KVUse)
 			m.models.prefixHits.WithLabelValues(name).Set(x.Cache.PrefixHits)

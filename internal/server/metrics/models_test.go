@@ -49,10 +49,11 @@ func TestWhatWasDeclaredAndIsNotSo(t *testing.T) {
 	m.SetModels(map[string]apitype.Model{
 		"short":  {Spec: &apitype.ModelSpec{MinCopies: 3}, Copies: []apitype.ModelCopy{{State: "awake"}, {State: "cold"}}},
 		"pinned": {Spec: &apitype.ModelSpec{Pinned: true}, Copies: []apitype.ModelCopy{{State: "awake"}, {State: "awake"}}},
-		"typo":   {Revision: &apitype.ModelRevision{State: "failed"}, Problem: "bad source"},
+		"typo":   {Revision: &apitype.ModelRevision{State: "failed"}, Problem: "bad source", PauseCheck: apitype.PauseFailed},
 	}, 0)
 	for _, want := range []string{
 		`missing_copies{model="short"} 2`, `missing_copies{model="pinned"} 0`, `rollout_failed{model="typo"} 1`, `config_problem{model="typo"} 1`,
+		`pause_check{model="typo",result="failed"} 1`,
 	} {
 		unittest.Contains(t, "series", m.scrape(t, ""), want)
 	}

@@ -30,12 +30,12 @@ func (rs *resolver) applyLearned(model *resolvedModel) {
 	if l := model.stored.Learned; l != nil && (l.SettingsDigest == model.Launch || l.SettingsDigest == legacy && model.Files == "") {
 		known = *l
 	}
-	model.learnedMemory = known.LearnedMemory
+	model.learnedMemory, model.PauseChecks = known.LearnedMemory, known.PauseChecks
 	if known.MeasuredMiB == cost.NoGPUMiB || model.sizing().Estimate(0).Believable(known.MeasuredMiB) == 0 {
 		model.learnedMemory.MeasuredMiB = 0 // Releases up to 0.6.0 stored what an engine on the CPU was measured at.
 	}
 	model.OnMemoryLearned = func(l endpoint.LearnedMemory) {
-		if next := (catalog.Learned{LearnedMemory: l, SettingsDigest: known.SettingsDigest}); known.Merge(next) != known {
+		if next := (catalog.Learned{LearnedMemory: l, SettingsDigest: known.SettingsDigest}); !known.Merge(next).Equal(known) {
 			select {
 			case rs.memoryUpdates <- memoryUpdate{model.Name, model.stored.History.Latest().Number, next}:
 			default: // The channel is full. The engine's next report repeats the update.
@@ -50,7 +50,7 @@ func (s *Serving) storeLearned(update memoryUpdate) {
 		return def.AmendRevision(update.revision, func(def *catalog.Definition) bool {
 			before := *cmp.Or(def.Learned, &catalog.Learned{})
 			def.Learned = new(before.Merge(update.Learned))
-			return *def.Learned != before
+			return !def.Learned.Equal(before)
 		})
 	})
 }

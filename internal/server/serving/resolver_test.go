@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"reflect"
 	"slices"
 	"strings"
 	"sync"
@@ -89,7 +90,7 @@ func TestLessonsOutliveTheServerButNotTheCommand(t *testing.T) {
 	}
 	spec.Command = append(spec.Command, "--max-model-len", "64")
 	must(t, s.Put(t.Context(), spec, nil))
-	if got := s.described("m").learnedMemory; got != (endpoint.LearnedMemory{}) {
+	if got := s.described("m").learnedMemory; !reflect.ValueOf(got).IsZero() {
 		t.Errorf("with another command: got %+v", got)
 	}
 }

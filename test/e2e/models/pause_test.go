@@ -2,11 +2,16 @@ package models
 
 import (
 	"fmt"
+	"regexp"
+	"strings"
 	"sync"
+	"sync/atomic"
+	"syscall"
 	"testing"
 
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/site/hosttest"
+	"github.com/gpupool/gpupool/internal/site/unittest"
 )
 
 // TestRefusedSleepEndsNoStream has 30 conversations return to a hybrid model with four places in its batch. Those that wait
@@ -33,6 +38,8 @@ func TestRefusedSleepEndsNoStream(t *testing.T) {
 		}
 		return clients.Wait
 	}
+	s.ask("hybrid", "other", "hybrid")
+	s.waitForPauseCheck("hybrid", apitype.PausePassed)
 	turn(1)()
 	for range 3 { // Turns are long until the scheduler has measured how quick a switch is.
 		s.ask("other", "hybrid")
@@ -48,6 +55,56 @@ func TestRefusedSleepEndsNoStream(t *testing.T) {
 	t.Logf("%d conversations ended in full after %d refused sleeps", conversations, len(s.events("refusal", "hybrid")))
 	s.wantStarts("", 2)
 	s.wantNoEngineFailures()
+}
+
+// TestDamagingPauseIsCaught has a stream in the engine at each swap, which a pause would damage.
+func TestDamagingPauseIsCaught(t *testing.T) {
+	hosttest.Long(t)
+	t.Parallel()
+	for _, fault := range []string{"loses", "repeats", "erased"} {
+		t.Run(fault, func(t *testing.T) {
+			t.Parallel()
+			s := newModelServer(t, 1, "0.36.0")
+			s.installStandIn("0.36.0")
+			throttle, _ := s.gate("throttle")
+			s.addModel("chat", largeModel(45), "--env", "STANDIN_PAUSE_FAULT="+fault, "--env", "STANDIN_THROTTLE="+throttle, "--next-token", "5s")
+			s.addModel("other", largeModel(40), "--first-token", "1s")
+			s.ask("other")
+			swapDuringStream := func() {
+				var tokens atomic.Int64
+				wait := s.background(func() error { return s.api.stream(s.ctx, "chat", "chat", 25, func() { tokens.Add(1) }) })
+				s.waitFor("the stream has begun", func() bool { return tokens.Load() > 0 })
+				s.ask("other")
+				wait()
+			}
+			swapDuringStream()
+			s.ask("chat")
+			s.waitForPauseCheck("chat", apitype.PauseFailed)
+			summary := s.model("chat").Fit.Summary
+			unittest.Contains(t, "models show", summary, "only between requests and without the host cache")
+			t.Log(regexp.MustCompile(`Its pause[^.]*`).FindString(summary))
+
+			// The verdict outlives the engine, its worker and the server.
+			s.mustRun("models", "unload", "chat")
+			s.mustRun("models", "unload", "other")
+			s.waitFor("no worker is left", func() bool { return len(s.list().GPUs) == 0 })
+			s.server.StopWith(syscall.SIGTERM)
+			s.server.Start()
+			s.server.Ready(s.ctx)
+			s.api.url = s.server.WaitURL(s.ctx)
+			s.waitForPauseCheck("chat", apitype.PauseFailed)
+			s.ask("other")
+			swapDuringStream()
+			starts, sleeps := s.events("start", "chat"), s.events("sleep", "chat")
+			unittest.Equal(t, "a host cache", strings.Contains(starts[len(starts)-1].Detail, "OffloadingConnector"), false)
+			unittest.Equal(t, "its last sleep", sleeps[len(sleeps)-1].Detail, "level=1 mode=abort running=0")
+		})
+	}
+}
+
+func (s *modelServer) waitForPauseCheck(model, result string) {
+	s.t.Helper()
+	s.waitFor("the check of the pause is "+result, func() bool { return s.model(model).PauseCheck == result })
 }
 
 func (s *modelServer) ledgerEntry(model string) apitype.ModelEngine {

@@ -2,11 +2,12 @@ package models
 
 import (
 	"context"
+	"regexp"
 	"slices"
-	"strings"
 	"sync/atomic"
 	"testing"
 
+	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/models/modelfile/modelfiletest"
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 	"github.com/gpupool/gpupool/test/harness"
@@ -23,6 +24,9 @@ func TestStreamPausedBySwapCompletes(t *testing.T) {
 		for range 3 { // Turns are long until the scheduler has measured how quick a switch is.
 			s.ask("streaming", "other")
 		}
+		s.ask("streaming")
+		s.waitForPauseCheck("streaming", apitype.PausePassed)
+		earlierSleeps := len(s.events("sleep", "streaming"))
 
 		var tokens atomic.Int64
 		wait := s.background(func() error {
@@ -33,8 +37,8 @@ func TestStreamPausedBySwapCompletes(t *testing.T) {
 		open()
 		wait()
 
-		paused := func(e engineEvent) bool { return strings.HasSuffix(e.Detail, "mode=keep running=1") }
-		if sleeps := s.events("sleep", "streaming"); !slices.ContainsFunc(sleeps, paused) {
+		paused := func(e engineEvent) bool { return regexp.MustCompile(`mode=keep running=[1-9]`).MatchString(e.Detail) }
+		if sleeps := s.events("sleep", "streaming")[earlierSleeps:]; !slices.ContainsFunc(sleeps, paused) {
 			t.Errorf("the engine never slept with the stream in it: %v", sleeps)
 		}
 		s.wantStarts("", 2)

@@ -146,8 +146,10 @@ type Engine struct {
 	// TryLoader names the loader for its next wake from disk. It is sent only after Status.CanTryLoader.
 	TryLoader string `json:"try_loader,omitempty"`
 
-	// MayRefuseSleep says that the server acts on Status.SleepRefused, which those of 0.7.0 and earlier do not.
+	// MayRefuseSleep says that the server acts on Status.SleepRefused, which those of 0.8.0 and earlier do not.
 	MayRefuseSleep bool `json:"may_refuse_sleep,omitempty"`
+
+	PauseChecks PauseChecks `json:"pause_checks,omitempty"` // that workers have reported for this revision and kind of GPU
 }
 
 // Download says how to get a model's files again. Workers of 0.7.0 and earlier ignore it.
@@ -322,6 +324,9 @@ type Status struct {
 	// SleepRefused says that it was told to sleep, and stays awake because it could not pause its requests. The worker
 	// tries again only at a later Engine.StateRevision.
 	SleepRefused bool `json:"sleep_refused,omitempty"`
+
+	// PauseCheck is zero if the engine cannot pause anyway. CanSleepMidRequest is withheld while it is pending or has failed.
+	PauseCheck PauseCheck `json:"pause_check,omitzero"`
 }
 
 // Phase returns the phase that the status encodes. A reload looks like a start.

@@ -70,10 +70,12 @@ var (
 	reportWithLoader = strings.Replace(reportWithKind, `"copy_once_failure":"w"`, `"copy_once_failure":"w","tries_loader":true,"loader_failure":"w"`, 1)
 )
 
+const pauseCheck = `{"result":"failed","why":"w","version":"v","gpu_kind":"g","host_cache":true}`
+
 // Or those for pauses.
 var (
-	wantWithPauses   = strings.Replace(wantWithLoader, `"try_loader":"l"`, `"try_loader":"l","may_refuse_sleep":true`, 1)
-	reportWithPauses = strings.Replace(reportWithLoader, `"loader_failure":"w"`, `"loader_failure":"w","sleep_refused":true`, 1)
+	wantWithPauses   = strings.Replace(wantWithLoader, `"try_loader":"l"`, `"try_loader":"l","may_refuse_sleep":true,"pause_checks":[`+pauseCheck+`]`, 1)
+	reportWithPauses = strings.Replace(reportWithLoader, `"loader_failure":"w"`, `"loader_failure":"w","sleep_refused":true,"pause_check":`+pauseCheck, 1)
 )
 
 func TestEncodedForm(t *testing.T) {

@@ -1,0 +1,63 @@
+package endpoint
+
+import (
+	"slices"
+
+	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/worker/protocol"
+)
+
+// followPauseChecks gives an engine the stored verdicts on its revision, and reports whether they have changed.
+func (l *workerLink) followPauseChecks(s *engineSlot) (changed bool) {
+	m := l.e.modelOf(s.ReplicaName)
+	if m == nil || m.Launch != s.Launch { // An engine of an earlier revision keeps those that it has.
+		return false
+	}
+	before := s.PauseChecks
+	s.PauseChecks = m.PauseChecks.On(l.GPUKind)
+	return !slices.Equal(before, s.PauseChecks)
+}
+
+// worstPauseCheck returns the worst result among a model's engines. If none is ready, it returns the latest verdict.
+func (e *Endpoint) worstPauseCheck(m *Model) (worst protocol.PauseCheck) {
+	badness := func(c protocol.PauseCheck) int {
+		if i := slices.Index(apitype.PauseResults(), c.Result); i >= 0 {
+			return len(apitype.PauseResults()) - i
+		}
+		return 0
+	}
+	for _, l := range e.workers { // map order is irrelevant: a maximum
+		for _, s := range l.report.Engines {
+			if schedule.ModelOf(s.ReplicaName) != m.Name {
+				continue
+			}
+			c := s.PauseCheck
+			if c.Result == "" && s.CanSleepMidRequest && !l.report.FakeGPUs {
+				c = protocol.PauseCheck{Result: apitype.PauseUnchecked, Why: "its worker is of an earlier release"}
+			}
+			if badness(c) > badness(worst) {
+				worst = c
+			}
+		}
+	}
+	if worst.Result == "" && len(m.PauseChecks) > 0 && !m.NoSleep {
+		return m.PauseChecks[len(m.PauseChecks)-1]
+	}
+	return worst
+}
+
+// describePause returns a sentence about a result, or "" if there is none.
+func describePause(c protocol.PauseCheck) string {
+	switch c.Result {
+	case apitype.PausePending:
+		return "Its pause is checked at its first sleep and wake; until then, a swap waits for its running requests."
+	case apitype.PausePassed:
+		return "Its pause has passed the check."
+	case apitype.PauseUnchecked:
+		return "Its pause is used unchecked, because " + c.Why + "."
+	case apitype.PauseFailed:
+		return "Its pause has failed the check, so it sleeps only between requests and without the host cache: " + c.Why + "."
+	}
+	return ""
+}
