@@ -1228,6 +1228,14 @@ components:
           type: string
         owned_by:
           type: string
+        pause_check:
+          description: Whether its answers survive a sleep with requests in flight; the worst result among its engines. Absent if they cannot pause, or none has run
+          enum:
+            - failed
+            - pending
+            - unchecked
+            - passed
+          type: string
         problem:
           description: Why its entry in the configuration file is not in effect; for operators and admins
           type: string
@@ -1379,6 +1387,10 @@ components:
           description: GPU memory that it keeps asleep
           format: int64
           type: integer
+        assumed_switch_s:
+          description: Seconds of a sleep plus a wake that plans assume for its size, from vLLM's published times
+          format: double
+          type: number
         awake_mib:
           description: GPU memory that it takes awake
           format: int64

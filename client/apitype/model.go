@@ -261,6 +261,8 @@ type ModelEngine struct {
 	Pauses    bool    `json:"pauses,omitempty" doc:"It can sleep with requests in flight"`
 	KVTokens  int     `json:"kv_tokens,omitempty" doc:"Size of its KV cache, if gpupool set it"`
 
+	AssumedSwitchS float64 `json:"assumed_switch_s,omitempty" doc:"Seconds of a sleep plus a wake that plans assume for its size, from vLLM's published times"`
+
 	StartS     float64 `json:"start_s,omitempty" doc:"Seconds that a cold start takes, as measured or else estimated"`
 	ReloadS    float64 `json:"reload_s,omitempty" doc:"Seconds that a wake from disk takes, as measured or else estimated; absent if its weights cannot rest on disk"`
 	WeightsMiB int64   `json:"weights_mib,omitempty" doc:"Size of the weights that such a wake reads"`

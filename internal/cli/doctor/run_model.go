@@ -83,6 +83,10 @@ func (s *SmokeTest) sleepAndWake(ctx context.Context, name string) (Result, erro
 		return sleep, wake, err
 	}
 	sleep, wake, err := cycle(s.API.SleepModel)
+	var pause string
+	if err == nil {
+		pause, err = s.awaitPauseCheck(ctx, name)
+	}
 	disk := "its weights cannot rest on disk, which needs vLLM 0.36 and plain weights"
 	if err == nil && expected.ReloadS > 0 {
 		var reload float64
@@ -92,9 +96,9 @@ func (s *SmokeTest) sleepAndWake(ctx context.Context, name string) (Result, erro
 			sleep, wake, err = cycle(s.API.SleepModel)
 		}
 	}
-	var repeated float64
+	var repeated, repeatedWake float64
 	if err == nil {
-		repeated, _, err = cycle(s.API.SleepModel)
+		repeated, repeatedWake, err = cycle(s.API.SleepModel)
 	}
 	if err == nil && expected.ReloadS > 0 {
 		var loaders string
@@ -102,8 +106,27 @@ func (s *SmokeTest) sleepAndWake(ctx context.Context, name string) (Result, erro
 		disk += "; " + loaders
 	}
 	return ok("an engine of %d MiB answers the same after sleeping in %.1f s and waking in %.1f s (expected: %.1f s and %.1f s); "+
-		"the next sleep, with its weights in host memory already, takes %.2f s; %s",
-		expected.AwakeMiB, sleep, wake, expected.SleepS, expected.WakeS, repeated, disk), err
+		"the next sleep, with its weights in host memory already, takes %.2f s, so a switch takes %.2f s (assumed: %.2f s); %s; %s",
+		expected.AwakeMiB, sleep, wake, expected.SleepS, expected.WakeS, repeated, repeated+repeatedWake, expected.AssumedSwitchS, pause, disk), err
+}
+
+// awaitPauseCheck returns the result of the check that a worker makes across an operator's sleep, and ends after the wake.
+func (s *SmokeTest) awaitPauseCheck(ctx context.Context, name string) (string, error) {
+	for deadline := time.Now().Add(reportDelay); ; time.Sleep(20 * time.Millisecond) {
+		m, err := s.API.Model(ctx, name)
+		switch {
+		case err != nil:
+			return "", err
+		case m.PauseCheck == apitype.PauseFailed:
+			return "", errors.New("a pause in mid-answer has failed its check, so swaps wait for running requests (gpupool models show says why)")
+		case m.PauseCheck == apitype.PausePassed:
+			return "answers go on rightly after a pause in mid-answer", nil
+		case m.PauseCheck == "":
+			return "it is never paused in mid-answer, which needs text generation, and vLLM 0.32 or SGLang 1.0", nil
+		case m.PauseCheck == apitype.PauseUnchecked || time.Now().After(deadline):
+			return "the check of a pause in mid-answer could not tell (gpupool models show says why)", nil
+		}
+	}
 }
 
 // compareLoaders times a reload with vLLM's default loader and with a fast one, and leaves the model awake. A loader that

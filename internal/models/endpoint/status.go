@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/models/cost"
 	"github.com/gpupool/gpupool/internal/models/engine"
 	"github.com/gpupool/gpupool/internal/models/phase"
 	"github.com/gpupool/gpupool/internal/models/schedule"
@@ -165,6 +166,16 @@ func (e *Endpoint) cacheOf(model string) (c *apitype.ModelCache) {
 	return c
 }
 
+// addTimes adds the times of the ways in which an engine can sleep.
+func addTimes(x *apitype.ModelEngine, m *Model, can schedule.Abilities, times cost.Times) {
+	if assumed := m.Memory.ExpectedTimes(); can.CanSleep {
+		x.AssumedSwitchS = (assumed.Sleep + assumed.Wake).Seconds()
+	}
+	if can.CanRestOnDisk {
+		x.ReloadS, x.WeightsMiB = times.Reload.Seconds(), m.Memory.WeightsMiB
+	}
+}
+
 func hasAdapter(s protocol.Status, a engine.Adapter) bool {
 	return slices.ContainsFunc(s.Adapters, func(x engine.LoadedAdapter) bool { return x.Adapter == a && x.Failure == "" })
 }
@@ -206,8 +217,8 @@ func (e *Endpoint) Ledgers() (all []apitype.ModelGPU) {
 					StartS:     entry.Times.Start.Seconds(),
 					OnDisk:     entry.OnDisk,
 				}
-				if m := e.models[entry.Model]; m != nil && entry.CanRestOnDisk {
-					x.ReloadS, x.WeightsMiB = entry.Times.Reload.Seconds(), m.Memory.WeightsMiB
+				if m := e.models[entry.Model]; m != nil {
+					addTimes(&x, m, entry.Abilities, entry.Times)
 				}
 				// An engine that should be cold and is still listed is stopping.
 				if entry.Desired != entry.State || entry.Desired == schedule.Cold {
