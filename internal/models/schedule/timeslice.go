@@ -44,7 +44,9 @@ func (e *engine) minTimeSliceForPrefill(now work.Time) time.Duration {
 	}
 
 	slice := time.Duration(tokens) * cmp.Or(e.model.tokenTime, defaultTokenTime) / tokensPerStep
-	if e.offloadMiB > 0 && hasGenerated { // It restores the KV cache from host memory instead.
+	// With a host cache it restores the prompts instead. A model with sliding windows or recurrent layers still computes its
+	// answers again (prefix_cache_retention_interval in vLLM's config/cache.py), which takes at most half of this slice.
+	if e.offloadMiB > 0 && hasGenerated {
 		slice /= 2
 	}
 	// Attention over a long prompt can take far longer, so each slice that produced no token lengthens the next.
