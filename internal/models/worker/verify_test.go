@@ -109,6 +109,7 @@ func TestGarbageAfterAReloadIsCaught(t *testing.T) {
 	h, a, b := newHarness(t, Options{}), mock("vllm", "a", "MOCK_FAULT=reloads garbage"), mock("vllm", "b", "MOCK_FAULT=reloads garbage")
 	h.move(a, awake)
 	h.move(b, awake)
+	h.eventually("the first engine has stopped", func() bool { return len(h.report().Engines) == 1 })
 	a.ReloadFrom = "b"
 	h.wantCannotSleep(a, "answers differently")
 	unittest.Equal(t, "answer", h.complete(a, h.move(a, awake), nil, 1), "a")
