@@ -63,6 +63,6 @@ func exists(path string) bool {
 }
 
 func fileStartsWith(path, prefix string) bool {
-	text, _ := os.ReadFile(path) //nolint:gosec // It is in /sys.
+	text, _ := os.ReadFile(path)
 	return strings.HasPrefix(string(text), prefix)
 }

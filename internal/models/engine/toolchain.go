@@ -106,7 +106,7 @@ func (in installation) basePrefix(interpreter string) string {
 		path = in.program
 	}
 	// The path is still inside a virtualenv if that has a copy of the interpreter.
-	if m := venvHome().FindStringSubmatch(readHead(filepath.Join(path, "../../pyvenv.cfg"))); m != nil {
+	if m := venvHome().FindStringSubmatch(readHead(filepath.Join(path, "..", "..", "pyvenv.cfg"))); m != nil {
 		path = filepath.Join(m[1], "python3")
 		if target, err := filepath.EvalSymlinks(path); err == nil {
 			path = target
@@ -137,7 +137,7 @@ func readHead(path string) string {
 	if info, err := os.Stat(path); err != nil || !info.Mode().IsRegular() {
 		return ""
 	}
-	f, err := os.Open(path) //nolint:gosec // An operator named this program.
+	f, err := os.Open(path)
 	if err != nil {
 		return ""
 	}

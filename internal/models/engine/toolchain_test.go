@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"maps"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -24,9 +25,7 @@ func pythonMachine(t *testing.T, python, vllm string, changes map[string]string)
 		"venv/bin/vllm":                             "#!ROOT/venv/bin/python3\n",
 		"venv/lib/python" + python + "/site-packages/vllm-" + vllm + ".dist-info/METADATA": "",
 	}
-	for name, text := range changes {
-		files[name] = text
-	}
+	maps.Copy(files, changes)
 	for name, text := range files {
 		if path := filepath.Join(root, name); text != "-" {
 			unittest.Contains(t, name, os.MkdirAll(filepath.Dir(path), 0o700), "")
