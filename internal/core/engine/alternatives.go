@@ -13,6 +13,7 @@ func (es *estimator) alternatives(t *Task) (out []string) {
 	if es.placer.whyBlocked(t).Code != "" { // It would not start even with free GPUs.
 		return nil
 	}
+	defer es.suspendOwnReservation(t)()
 	unhide := es.placer.hideForbidden(t) // The searches below skip the GPUs that t may not use.
 	defer unhide()
 	r := p.requestOf(t)

@@ -21,7 +21,7 @@ func (sc *scheduler) placeBesideOthers(t *Task) bool {
 	if parts == nil || fitsSoon || sc.placer.whyPlacementForbidden(t, parts).Code != "" {
 		return false
 	}
-	sc.lifecycle.place(t, parts, Backfill{}, sc.placer.loanFor(t, parts))
+	sc.lifecycle.place(t, Placed{Parts: parts, Loan: sc.placer.loanFor(t, parts)})
 	return true
 }
 

@@ -98,10 +98,10 @@ func (ls *leaseStore) checkParked() error {
 			}
 			for _, s := range p.ParkedSlices {
 				for _, h := range ls.gpuAt(s.GPU).Allocations {
-					// A borrower may be non-preemptible in two cases: it was itself parked and has resumed here, or its
-					// guaranteed quota let it take the GPU.
+					// A borrower may be non-preemptible in two cases: it was itself parked and has resumed here, or it
+					// took the GPU by right.
 					borrower := ls.leaseOf(h.Owner)
-					if borrower.ResumedFromEpoch == 0 && borrower.task.nonPreemptible() && !borrower.TookLentGPUsByGuarantee {
+					if borrower.ResumedFromEpoch == 0 && borrower.task.nonPreemptible() && !borrower.KeepsLentGPUs {
 						return fmt.Errorf("task %d is on GPU %d, which a parked task may reclaim, and cannot be preempted",
 							borrower.Task, s.GPU)
 					}

@@ -105,10 +105,6 @@ func (dl *deadlines) setResizeTimer(p *pool) {
 // backfilled tasks must leave.
 func (dl *deadlines) setReservationTimers(r *Reservation) {
 	dl.timers.Add(r.reviewAt(), timer.ReservationReview, work.Owner{Task: r.Task})
-	// Only a backfill reservation needs the second timer, and only if its start (At) comes before its review.
-	if !r.preempts() && r.At > r.CreatedAt && r.At < r.reviewAt() {
-		dl.timers.Add(r.At, timer.ReservationReview, work.Owner{Task: r.Task})
-	}
 }
 
 func (dl *deadlines) setBackoffTimer(t *Task) {
@@ -216,9 +212,9 @@ func (e *Engine) isCurrent(t timer.Timer) bool {
 			!task.lease.Closing
 	case timer.ReservationReview:
 		r := task.Reservation()
-		return r != nil && (r.reviewAt() == t.At || !r.preempts() && r.At == t.At)
+		return r != nil && r.reviewAt() == t.At
 	case timer.Preempt:
-		return task.inQueue && (task.nextPreemptAt == t.At || task.nextReserveAt == t.At || task.pool.nextReserveAt == t.At)
+		return task.inQueue && task.nextPreemptAt == t.At
 	case timer.Idle:
 		return task.IsIdle() && task.IsRunning() && task.Utilisation.Since < t.At
 	case timer.PlannedRestart:

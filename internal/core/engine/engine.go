@@ -82,6 +82,7 @@ type Engine struct {
 	// Policies and event handlers decide by emitting facts. They hold no durable state.
 	scheduler      *scheduler
 	backfill       *backfill
+	reserver       *reserver
 	preemption     *preemption
 	elasticity     *elasticity
 	idle           *idlePolicy
@@ -161,6 +162,7 @@ func New(cfg Config) *Engine {
 	e.passTriggers = &passTriggers{env: env, quota: e.quota, pools: e.pools, leases: e.leases, hostGenerations: map[int]uint64{}}
 	e.guarantees = &guarantees{env: env, quota: e.quota, bookings: e.bookings, leases: e.leases}
 	e.placer = &placer{env, e.quota, e.bookings, e.pools, e.leases, e.guarantees}
+	e.backfill = &backfill{env: env, predictor: e.predictor, pools: e.pools, leases: e.leases, placer: e.placer}
 	e.quarantine = &quarantine{st, e.inventory, e.taskStore}
 	e.lifecycle = &lifecycle{st, e.bookings, e.pools, e.quarantine}
 	e.idle = &idlePolicy{st, e.deadlines, e.pools, e.leases, e.lifecycle}
@@ -175,13 +177,14 @@ func New(cfg Config) *Engine {
 		bookings:  e.bookings,
 		pools:     e.pools,
 		predictor: e.predictor,
+		backfill:  e.backfill,
 		taskStore: e.taskStore,
 		placer:    e.placer,
 		lifecycle: e.lifecycle,
 	}
 	e.admin = &admin{st, e.quota, e.bookings, e.registry, e.pools, e.leases, e.taskStore, e.bookingPolicy}
 	e.preemption = &preemption{st, e.quota, e.predictor, e.pools, e.leases, e.passTriggers, e.placer, e.lifecycle}
-	e.backfill = &backfill{step: st, predictor: e.predictor, pools: e.pools, placer: e.placer}
+	e.reserver = &reserver{step: st, predictor: e.predictor, pools: e.pools, placer: e.placer, backfill: e.backfill}
 	e.scheduler = &scheduler{
 		foreignMiB: e.ForeignMiB,
 		step:       st,
@@ -190,9 +193,10 @@ func New(cfg Config) *Engine {
 		lifecycle:  e.lifecycle,
 		preemption: e.preemption,
 		backfill:   e.backfill,
+		reserver:   e.reserver,
 	}
-	e.estimator = &estimator{env, e.bookings, e.predictor, e.pools, e.leases, e.placer}
-	e.explainer = &explainer{env, e.inventory, e.quota, e.bookings, e.pools, e.leases, e.taskStore, e.placer, e.estimator}
+	e.estimator = &estimator{env, e.bookings, e.predictor, e.pools, e.leases, e.placer, e.backfill}
+	e.explainer = &explainer{env, e.inventory, e.quota, e.bookings, e.pools, e.leases, e.taskStore, e.placer, e.backfill, e.estimator}
 	e.ttl = &ttlPolicy{
 		step:        st,
 		bookings:    e.bookings,
@@ -212,7 +216,11 @@ func (e *Engine) installRules(cfg Config) {
 	e.pools.fairShareClassOf = queue.FairShareClass
 	e.pools.sortKeyOf = e.pools.sortKey
 	e.pools.headStartOf = queue.HeadStart
-	e.backfill.needsReservation = e.backfill.canStarve
+	e.pools.goesAhead = e.pools.goesAheadOnArrival
+	e.backfill.expectedEnd = e.backfill.forecastEnd
+	e.backfill.endByLimit = e.backfill.limitOrAnHour
+	e.backfill.termsFor = e.backfill.terms
+	e.reserver.reserves = e.reserver.mayBeFirst
 	e.scheduler.schedule = e.scheduler.schedulePool
 	cfg.Rules.install(e)
 }

@@ -29,6 +29,7 @@ type estimator struct {
 	pools     *poolStore
 	leases    *leaseStore
 	placer    *placer
+	backfill  *backfill
 }
 
 // StartEstimate is when a queued task is expected to start; 0 means unknown.
@@ -222,7 +223,7 @@ func (es *estimator) timeToRelease(l *Lease) (median, p90 time.Duration) {
 	}
 	median, p90 = es.runTimeOrLimit(l.task, es.predictor.timeLeft(l.task))
 	// A task that backfilled a reservation can be preempted when that reservation starts.
-	if b := l.task.Backfill; es.tasks[b.For] != nil && es.tasks[b.For].Reservation() != nil && !l.task.nonPreemptible() {
+	if b := l.task.Backfill; es.tasks[b.For] != nil && es.tasks[b.For].Reservation() != nil && es.borrowsFrom(l, es.tasks[b.For]) {
 		limit := max(b.Until.Sub(es.now), 0) + es.grace(l.task)
 		median = min(cmp.Or(median, limit), limit)
 		p90 = min(cmp.Or(p90, limit), limit)
@@ -252,7 +253,11 @@ func (sim *simulation) addRelease(after time.Duration, r gpuRelease) {
 // addQueue adds the head of the queue to both simulations, in the expected order.
 func (es *estimator) addQueue(p *pool, likely, late *simulation) {
 	requests := map[*queue.SubQueue]*subQueueRequest{}
-	for t := range es.pools.expectedOrder(p).all() {
+	windows := map[*Reservation]window{}
+	for _, r := range p.backfillReservations() {
+		windows[r] = es.backfill.windowOf(r)
+	}
+	for t := range es.pools.expectedOrder(p).withReservations() {
 		if len(likely.queue) == maxEstimates {
 			return
 		}
@@ -275,7 +280,7 @@ func (es *estimator) addQueue(p *pool, likely, late *simulation) {
 		median, p90 := es.runTimeOrLimit(t, predicted)
 		x := queuedTask{subQueueRequest: request, task: t, runTime: work.Time(median), runsToLimit: !isPrediction(predicted)}
 		for _, group := range likely.groups {
-			x.latestBackfillStart = append(x.latestBackfillStart, es.latestBackfill(t, group.reservation))
+			x.latestBackfillStart = append(x.latestBackfillStart, es.latestBackfill(t, group.reservation, windows[group.reservation]))
 			latest := never // It may start there at any time.
 			if b := group.booking; b != nil && b.Tenant != t.Tenant() {
 				latest = min(es.placer.latestStart(t, b), b.From-1)
@@ -293,14 +298,15 @@ func (es *estimator) addQueue(p *pool, likely, late *simulation) {
 
 // latestBackfill is the last time at which t may start on the GPUs of a reservation, which may be
 // nil. It is 0 if t must wait for the reservation's task.
-func (es *estimator) latestBackfill(t *Task, r *Reservation) work.Time {
+func (es *estimator) latestBackfill(t *Task, r *Reservation, w window) work.Time {
 	switch {
-	case r == nil || r.Task == t.ID || !r.preempts() && es.pools.mayTakeReservationOf(t, es.tasks[r.Task]):
+	case r == nil || r.Task == t.ID || !r.preempts() && es.pools.mayTakeReservationOf(t, r):
 		return never // There is no deadline.
 	case r.preempts(): // GPUs that are freed by preemption go only to the preemptor.
 		return 0
 	}
-	return es.predictor.lastBackfillStart(t, r, es.placer.reservedFrom(r))
+	_, last := es.backfill.termsFor(t, w)
+	return last
 }
 
 // run ends and starts tasks in time order. With allowBackfill, tasks that fit start ahead of those that do not.

@@ -28,6 +28,7 @@ type explainer struct {
 	leases    *leaseStore
 	taskStore *taskStore
 	placer    *placer
+	backfill  *backfill
 	estimator *estimator
 }
 
@@ -81,7 +82,7 @@ func (ex *explainer) explain(id work.TaskID) (Explanation, error) {
 		}
 	case t.IsParked() && !t.lease.Closing:
 		x.Reason = ex.whyParked(t)
-	case t.IsRunning() && !t.nonPreemptible() && ex.leases.onLentGPU(t):
+	case t.IsRunning() && !t.nonPreemptible() && ex.borrowsParked(t):
 		x.Reason.Msg += "; its GPU is borrowed from a parked task, and it is preempted when that task wakes"
 	case t.IsRunning() && ex.unavailableGPU(t) != nil && !t.lease.Closing && !t.lease.ReleaseRequested:
 		g := ex.unavailableGPU(t)
@@ -102,9 +103,17 @@ func (ex *explainer) explain(id work.TaskID) (Explanation, error) {
 	return x, nil
 }
 
-// whyWaiting explains why a queued task has not been placed, including the relevant quantities.
-// It tests the possible obstacles in turn, and reports the first that applies.
+// whyWaiting explains why a queued task has not been placed, and with which options it would start now.
 func (ex *explainer) whyWaiting(t *Task) work.Reason {
+	reason := ex.firstObstacle(t)
+	if options := ex.optionsToStart(t); options != "" {
+		reason.Msg += "; with " + options + ", it would start now"
+	}
+	return reason
+}
+
+// firstObstacle tests in turn what could keep a task queued, and reports the first that does, with its quantities.
+func (ex *explainer) firstObstacle(t *Task) work.Reason {
 	if t.gated() {
 		return ex.whyGated(t)
 	}
@@ -129,7 +138,7 @@ func (ex *explainer) whyWaiting(t *Task) work.Reason {
 	// search without the GPUs that this task may not use.
 	if ex.cluster.Find(q) != nil {
 		if ex.placer.find(t, q) == nil {
-			return work.WaitGPUs.Reasonf("needs %s; the free GPUs are lent by parked tasks, and a non-preemptible task (no-preempt) cannot borrow them", r)
+			return work.WaitGPUs.Reasonf("needs %s; the free GPUs belong to parked tasks, and are lent only to tasks that agreed to be requeued", r)
 		}
 		_, reason := ex.placer.choose(t, q)
 		return cmp.Or(reason, work.WaitTurn.Reasonf("it fits now and is next in the queue"))
@@ -141,24 +150,30 @@ func (ex *explainer) whyWaiting(t *Task) work.Reason {
 	// Search again with the reservations lifted, to see whether another task's reservation is the obstacle.
 	suspended := ex.suspendReservations(p.Reservations)
 	defer ex.reinstateReservations(p, suspended)
-	if i := slices.IndexFunc(suspended, func(x *Reservation) bool { return x.Task != t.ID }); i >= 0 && ex.cluster.Find(q) != nil {
-		reservation := suspended[i]
-		owner := ex.tasks[reservation.Task]
-		start, remedy := ex.describeStart(reservation), "a --max-runtime that ends before then"
-		if start == "" {
-			remedy = "a short --max-runtime"
+	if parts := ex.cluster.Find(q); parts != nil {
+		isInTheWay := func(x *Reservation) bool { return x.Task != t.ID && x.conflictsWith(parts) }
+		if i := slices.IndexFunc(suspended, isInTheWay); i >= 0 {
+			owner := ex.tasks[suspended[i].Task]
+			return work.WaitTurn.Reasonf("it would fit now, but the free %s are reserved for %s (%s priority%s), and this task might delay it",
+				reservedResources(suspended[i], parts), ex.nameFor(owner, t), owner.Spec.Priority, ex.describeStart(suspended[i]))
 		}
-		return work.WaitTurn.Reasonf("it would fit now, but the free GPUs are reserved for %s (%s priority%s) "+
-			"and this task might delay it: with %s, it could backfill", ex.nameFor(owner, t), owner.Spec.Priority, start, remedy)
 	}
 
 	reason := ex.cluster.WhyNoFit(p.Name, t.Tenant(), r)
-	if own := t.Reservation(); own != nil {
+	if t.GathersGPUs() {
 		reason.Code = work.WaitOwnReservation
-		reason.Msg += "; GPUs are reserved for it as they become free" + ex.describeStart(own)
+		reason.Msg += "; GPUs are reserved for it as they become free" + ex.describeStart(t.Reservation())
 	}
 	reason.Msg += ex.inventory.UnavailableNote(p.Name)
 	return reason
+}
+
+// reservedResources names what a reservation keeps of parts.
+func reservedResources(r *Reservation, parts []work.Part) string {
+	if r.overlaps(parts) {
+		return "GPUs"
+	}
+	return "CPUs and memory"
 }
 
 // whyModelLimitOrHostReserve explains why a task waits if it is blocked only by a per-model quota limit, or by the CPU
@@ -223,13 +238,7 @@ func (ex *explainer) whyBooked(t *Task) work.Reason {
 	reason := work.WaitOtherTenantBooking.Reasonf("%s booked by %s from %s to %s",
 		gpusAre(b.GPUs), b.Tenant, b.From.Text(), b.To.Text())
 	if ex.now < b.From {
-		remedy := "a --max-runtime that ends earlier, or --checkpoint-every,"
-		if t.Spec.IsExternalLease() {
-			remedy = "--gives-back and an hour to spare,"
-		} else if t.Spec.NoPreempt {
-			remedy = "a --max-runtime that ends earlier,"
-		}
-		reason.Msg += ", and this task might still be running then: with " + remedy + " it could start now"
+		reason.Msg += ", and this task might still be running then"
 	}
 	return reason
 }
@@ -319,6 +328,9 @@ func truncateToMinute(at work.Time) work.Time { return at - at%work.Time(time.Mi
 // suggestPreemption describes the moves, or else the preemptions of lower priorities, that would let a task start. It
 // is advice only, and empty if neither would help. recall.Find is the scheduler's search for preemption victims.
 func (ex *explainer) suggestPreemption(t *Task) string {
+	if own := t.Reservation(); own != nil && !own.preempts() {
+		defer ex.suspendOwnReservation(t)()
+	}
 	q := ex.placer.query(t)
 	// Setting RestartAs makes the search find a new place for the victim.
 	asMigration := func(o work.Owner) (recall.Candidate, bool) {
@@ -378,11 +390,14 @@ func (ex *explainer) describeBorrowing(t *Task) string {
 	if t.Loan == floorLoan {
 		return "its GPU is borrowed from the models' floor: it is preempted when a request needs it"
 	}
-	if o := ex.tasks[t.Backfill.For]; o != nil && o.IsQueued() && ex.latestReleaseTime(t) > t.Backfill.Until {
-		return fmt.Sprintf("it is backfilled on GPUs that are reserved for %s: it may be preempted if it still runs at %s",
-			ex.nameFor(o, t), truncateToMinute(t.Backfill.Until).Text())
+	if o := ex.tasks[t.Backfill.For]; o != nil && o.IsQueued() && ex.borrowsFrom(l, o) && ex.latestReleaseTime(t) > t.Backfill.Until {
+		when := "when that task can start"
+		if t.Backfill.Until > ex.now {
+			when += ", from " + truncateToMinute(t.Backfill.Until).Text()
+		}
+		return fmt.Sprintf("it is backfilled on GPUs that are reserved for %s: it is preempted %s", ex.nameFor(o, t), when)
 	}
-	if ex.leases.onLentGPU(t) {
+	if ex.borrowsParked(t) {
 		return "its GPU is borrowed from a parked task: it is preempted when that task wakes"
 	}
 	if ex.borrows(l) {
@@ -394,6 +409,11 @@ func (ex *explainer) describeBorrowing(t *Task) string {
 		return "its GPU is borrowed from another tenant's guaranteed quota: it may be preempted when that tenant needs it"
 	}
 	return booked
+}
+
+// borrowsParked reports whether a parked task can take one of t's GPUs back.
+func (ex *explainer) borrowsParked(t *Task) bool {
+	return !t.lease.KeepsLentGPUs && ex.leases.onLentGPU(t)
 }
 
 // describeBooking warns of a booking that may begin while a lease still holds its GPUs.

@@ -100,10 +100,15 @@ type (
 		Task           work.TaskID   `json:"task"`
 		At             work.Time     `json:"at,omitempty"` // when they are expected to be free; 0 = not known
 		Parts          []work.Part   `json:"parts,omitempty"`
-		ReclaimVictims []work.TaskID `json:"victims,omitempty"` // preempted by quota or as borrowers
-		OtherVictims   []work.TaskID `json:"givers,omitempty"`  // preempted for any other reason
-		Uncertain      bool          `json:"guess,omitempty"`   // see Reservation
-		LegacyDue      work.Time     `json:"due,omitempty"`     // only in formats up to 3
+		ReclaimVictims []work.TaskID `json:"victims,omitempty"`    // preempted by quota or as borrowers
+		OtherVictims   []work.TaskID `json:"givers,omitempty"`     // preempted for any other reason
+		Uncertain      bool          `json:"guess,omitempty"`      // see Reservation
+		Since          work.Time     `json:"since,omitempty"`      // see Reservation
+		KeptMilli      int           `json:"kept_milli,omitempty"` // see Reservation
+		ReviewAt       work.Time     `json:"review_at,omitempty"`  // see Reservation
+		Before         work.TaskID   `json:"before,omitempty"`     // the task whose reservation it precedes; 0 = it is the last
+		Renewed        bool          `json:"renewed,omitempty"`    // it has the same GPUs as the one that it replaces
+		LegacyDue      work.Time     `json:"due,omitempty"`        // only in formats up to 3
 	}
 	// ScaleOutRequested states that a pool's scale-out hook is called.
 	ScaleOutRequested struct {
@@ -118,8 +123,9 @@ type (
 		Parts            []work.Part `json:"parts"`
 		ResumedFromEpoch uint32      `json:"runs,omitempty"` // for a woken task, the epoch at which its processes started; otherwise 0
 
-		Backfill Backfill `json:"backfill,omitzero"`
-		Loan     Loan     `json:"loan,omitempty"`
+		Backfill      Backfill `json:"backfill,omitzero"`
+		Loan          Loan     `json:"loan,omitempty"`
+		KeepsLentGPUs bool     `json:"keeps,omitempty"` // see Lease
 	}
 	// SlicesCreated states that the GPU slices of a part were created.
 	SlicesCreated struct {

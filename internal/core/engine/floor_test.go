@@ -321,7 +321,7 @@ func TestOversizedJobIsToldWhatItWaitsFor(t *testing.T) {
 		job := l.job(2, work.Spec{})
 		x, _ := l.e.Explain(job.ID)
 		l.says(x.Reason.Msg, []string{"when the models have a pause", "(their floor; see gpupool gpus); it does not fit beside"}[guarantee])
-		l.says(x.Overtaking, []string{"backfill", "while the models keep"}[guarantee])
+		l.says(x.Overtaking, []string{"it gets the next GPUs", "while the models keep"}[guarantee])
 	}
 }
 

@@ -9,6 +9,8 @@ import (
 	"testing"
 
 	"github.com/gpupool/gpupool/internal/core/gpu"
+
+	"github.com/gpupool/gpupool/internal/core/work"
 )
 
 // testdata/journals holds a journal of each version: short histories with facts of every kind
@@ -65,6 +67,11 @@ func checkAgainstSnapshot(t *testing.T, e *Engine, then []byte, line int) {
 	want, err := old.Snapshot()
 	if err != nil {
 		t.Fatal(err)
+	}
+	for _, t := range old.Tasks() {
+		if replayed := e.Task(t.ID); replayed != nil && t.RestartReason.Code == "" { // Format 8 and older did not store it.
+			replayed.RestartReason = work.Reason{}
+		}
 	}
 	got, err := e.Snapshot()
 	if err != nil {

@@ -134,21 +134,21 @@ func (es *estimator) wholeMilli(t *Task) int {
 func (es *estimator) fitAtLimits(t *Task) work.Time {
 	defer es.reinstateReservations(t.pool, es.suspendReservations(t.pool.Reservations))
 	defer es.placer.hideForbidden(t)()
-	if _, at, ok := es.cluster.EarliestFit(es.placer.query(t), es.now, leaseLimits{leaseForecasts{es.predictor, t}}); ok {
+	if _, at, ok := es.cluster.EarliestFit(es.placer.query(t), es.now, leaseLimits{leaseEnds{leases: es.leases}}); ok {
 		return max(at, es.now)
 	}
 	return never
 }
 
-// leaseLimits is like leaseForecasts, but each lease lasts until its time limit.
-type leaseLimits struct{ leaseForecasts }
+// leaseLimits is like leaseEnds, but each lease lasts until its time limit, even one that would be preempted.
+type leaseLimits struct{ leaseEnds }
 
 // ExpectedEnd returns when o's lease ends at the latest.
 func (f leaseLimits) ExpectedEnd(o work.Owner) work.Time {
-	if l := f.leaseOf(o); l != nil {
-		return f.releaseAtLimit(l)
+	if l := f.leases.leaseOf(o); l != nil {
+		return f.leases.releaseAtLimit(l)
 	}
-	return f.now
+	return f.leases.now
 }
 
 func (en *env) releaseAtLimit(l *Lease) work.Time {

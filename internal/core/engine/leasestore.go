@@ -120,9 +120,9 @@ func (ls *leaseStore) applyPlaced(f Placed) {
 		ls.retireParkedLease(t)
 	}
 
-	// Record whether guaranteed quota let a non-preemptible task take GPUs that a parked task has lent.
+	// Facts of format 8 or older do not say that a non-preemptible task keeps the GPUs.
 	lentByParkedTask := func(g int) bool { return len(ls.parkedTasksByGPU[g]) > 0 }
-	l.TookLentGPUsByGuarantee = t.nonPreemptible() && ls.pools.withinGuarantee(t) && anyGPU(f.Parts, lentByParkedTask)
+	l.KeepsLentGPUs = f.KeepsLentGPUs || t.nonPreemptible() && ls.pools.withinGuarantee(t) && anyGPU(f.Parts, lentByParkedTask)
 
 	for i, part := range f.Parts {
 		p := l.Parts[i]

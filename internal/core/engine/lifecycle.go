@@ -24,10 +24,12 @@ type lifecycle struct {
 	quarantine *quarantine
 }
 
-// place gives a queued task a lease on parts, one for each gang member, and asks for their GPU slices to be created.
-func (lc *lifecycle) place(t *Task, parts []work.Part, b Backfill, loan Loan) {
-	epoch := t.Epoch + 1
-	lc.emit(Placed{Task: t.ID, Epoch: epoch, Parts: parts, Backfill: b, Loan: loan})
+// place gives a queued task a lease on f.Parts, one for each gang member, and asks for their GPU slices to be created.
+// It fills in the task and epoch of f.
+func (lc *lifecycle) place(t *Task, f Placed) {
+	f.Task = t.ID
+	f.Epoch = t.Epoch + 1
+	lc.emit(f)
 	lc.emit(StateChanged{t.ID, work.Starting, placedReason(lc.now.Sub(t.QueuedAt))})
 	for i, p := range t.lease.Parts {
 		if p.Phase == PhaseCreatingSlices {

@@ -29,8 +29,8 @@ func (pl *placer) reclaim(p *pool, idle func(*Task, work.TaskID) bool) (work.Tas
 	}
 	sort.Slice(heads, func(i, j int) bool { return pl.pools.ranksBefore(heads[i], heads[j]) })
 	heads = heads[:min(len(heads), maxReclaimSearches)]
-	if r := p.backfillReservation(); r != nil { // Its task may no longer be the first of its sub-queue.
-		heads = append(heads, pl.tasks[r.Task])
+	for _, r := range slices.Backward(p.backfillReservations()) { // These tasks are first, whatever their ranks.
+		heads = slices.Insert(without(heads, pl.tasks[r.Task]), 0, pl.tasks[r.Task])
 	}
 	for _, t := range heads {
 		if workers := pl.workersInTheWay(t, idle); len(workers) > 0 {
@@ -45,12 +45,13 @@ func (pl *placer) workersInTheWay(t *Task, idle func(*Task, work.TaskID) bool) [
 	if t.IsModelWorker() || !t.IsQueued() || own != nil && own.preempts() || pl.whyBlocked(t).Code != "" || pl.blockedByLatencyReserve(t) {
 		return nil
 	}
-	if own != nil && own.inForce {
-		defer pl.reinstateReservations(p, pl.suspendReservations([]*Reservation{own}))
-	}
+	defer pl.suspendOwnReservation(t)()
 	defer pl.hideForbidden(t)()
 	kept := pl.keptFrom(t, p)
 	plan, ok := pl.fitWithout(t, func(l *Lease) bool {
+		if pl.borrowsFrom(l, t) { // It is preempted once the workers have left.
+			return pl.now >= l.task.Backfill.Until
+		}
 		return pl.reclaimable(l) || l.task.IsModelWorker() && idle(t, l.Task) && !slices.Contains(p.Floor.PinnedWorkers, l.Task) &&
 			anyGPU(l.heldParts(), func(g int) bool { return !slices.Contains(kept, g) })
 	})

@@ -71,7 +71,7 @@ func withdrawn(p mutator) (Phase, error) {
 	o := m.e.tasks[id].lease.owner(0)
 	m.now = m.now.Add(time.Minute)
 	m.take(m.e.Step(m.now, Usage{[]UsageSample{{o, time.Minute, 0, 9000}}}))
-	out := m.e.Step(m.now, Submit{work.Spec{Tenant: "b", Pool: "p", Command: []string{"x"}, Request: work.Request{GPUs: 1}}})
+	out := m.e.Step(m.now, Submit{work.Spec{Tenant: "b", Pool: "p", Command: []string{"x"}, Request: work.Request{GPUs: 1}, CheckpointInterval: time.Hour}})
 	waits := out.Task
 	m.take(out)
 	m.take(m.e.Step(m.now, Cancel{Task: waits, By: "ann"}))

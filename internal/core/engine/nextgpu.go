@@ -68,7 +68,7 @@ func (es *estimator) startOfNewTask(p *pool, tenant string, position int) StartE
 	for _, group := range sim.groups {
 		latest := never
 		if b := group.booking; b != nil && b.Tenant != tenant {
-			latest = b.From.Add(-assumedRunTime)
+			latest = b.From.Add(-distantBooking)
 		}
 		task.latestStartBeforeBooking = append(task.latestStartBeforeBooking, latest)
 	}

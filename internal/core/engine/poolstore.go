@@ -22,7 +22,8 @@ type poolStore struct {
 	// These define the queue order. They are fields so that benchmark baselines can replace them (baseline.go); New
 	// sets the defaults.
 	fairShareClassOf func(usageRatio float64) int
-	ignoresNewcomers bool
+	ignoresHeldGPUs  bool
+	goesAhead        func(*Task, *Reservation) bool
 	sortKeyOf        func(*Task) work.Time
 	headStartOf      func(used, entitled, weight float64) work.Time
 
@@ -73,6 +74,7 @@ func (ps *poolStore) applyPool(p work.Pool) {
 			before.priorityWeight() != existing.priorityWeight() {
 			ps.rebuildQueue(existing)
 		}
+		ps.regroupQueue(existing)
 		ps.deadlines.setPoolTimers(existing)
 		return
 	}
@@ -229,6 +231,9 @@ func (ps *poolStore) applyReservationSet(f ReservationSet) {
 		ReclaimVictims: f.ReclaimVictims,
 		OtherVictims:   f.OtherVictims,
 		Uncertain:      f.Uncertain,
+		Since:          f.Since,
+		KeptMilli:      f.KeptMilli,
+		ReviewAt:       f.ReviewAt,
 	}
 
 	for _, p := range ps.all { // Suspend overlapping reservations, for journal replay. A live pass has done so already.
@@ -240,7 +245,11 @@ func (ps *poolStore) applyReservationSet(f ReservationSet) {
 	}
 
 	t.LegacyDue = max(t.LegacyDue, f.LegacyDue) // Only old journal formats set LegacyDue.
-	t.pool.Reservations = append(t.pool.Reservations, r)
+	turn := slices.IndexFunc(t.pool.Reservations, func(o *Reservation) bool { return o.Task == f.Before })
+	if turn < 0 {
+		turn = len(t.pool.Reservations)
+	}
+	t.pool.Reservations = slices.Insert(t.pool.Reservations, turn, r)
 	ps.enforceReservation(r)
 	ps.deadlines.setReservationTimers(r)
 }
@@ -264,6 +273,11 @@ func (ps *poolStore) unreserve(t *Task) {
 	ps.releasedVictims.add(r.ReclaimVictims...)
 	if r.preempts() { // The tenant may now claim that quota elsewhere.
 		ps.requestPassForTenant(t.Tenant())
+	} else {
+		ps.restartPass(t.pool)
+	}
+	if r.KeptMilli > 0 { // Otherwise a tenant could drain the pool again and again, for tasks that never run, and stay first.
+		t.pool.shares.ChargeKept(t.Tenant(), r.KeptMilli, r.CreatedAt, ps.now)
 	}
 	if !t.mayExpire() { // The reservation suspended its TTL, which now starts again.
 		t.ttl = ttlUse{}
@@ -340,6 +354,9 @@ func (ps *poolStore) rebuildResizable(p *pool) {
 
 // requestPass requests a full scheduling pass over a pool in this Step.
 func (*poolStore) requestPass(p *pool) { p.needsPass = true }
+
+// restartPass makes the pass that is running begin again with the first task.
+func (*poolStore) restartPass(p *pool) { p.passRestarts++ }
 
 // markScheduled notes that a pool's queue has been considered as it is now.
 func (*poolStore) markScheduled(p *pool) { p.needsPass, p.arrivals = false, p.arrivals[:0] }

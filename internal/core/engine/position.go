@@ -2,6 +2,7 @@ package engine
 
 import (
 	"iter"
+	"slices"
 
 	"github.com/gpupool/gpupool/internal/core/queue"
 	"github.com/gpupool/gpupool/internal/core/work"
@@ -40,24 +41,22 @@ func (o expectedOrder) all() iter.Seq2[*Task, queue.Rank] {
 	}
 }
 
-// withReservation is like all, but the task that has the backfill reservation precedes those that cannot take it away.
-// It has the GPUs that are free soonest, whatever its rank has become.
-func (o expectedOrder) withReservation() iter.Seq2[*Task, queue.Rank] {
-	r := o.pool.backfillReservation()
-	if r == nil {
-		return o.all()
-	}
-	owner := o.pools.tasks[r.Task]
-	ownerRank := o.pools.rank(o.pool)(o.pool.queue.SubQueue(owner.subQueueKey), owner.item)
+// withReservations is like all, but a task that has a backfill reservation precedes those that cannot take it away. It
+// gets the next GPUs, whatever its rank has become.
+func (o expectedOrder) withReservations() iter.Seq2[*Task, queue.Rank] {
+	ps := o.pools
 	return func(yield func(*Task, queue.Rank) bool) {
-		isPending := true
+		pending := o.pool.backfillReservations()
 		for t, rank := range o.all() {
-			if isPending && (t == owner || !o.pools.mayTakeReservationOf(t, owner)) {
-				if isPending = false; !yield(owner, ownerRank) {
+			own := t.Reservation()
+			for len(pending) > 0 && (slices.Contains(pending, own) || !ps.mayTakeReservationOf(t, pending[0])) {
+				owner := ps.tasks[pending[0].Task]
+				pending = pending[1:]
+				if !yield(owner, ps.rank(o.pool)(o.pool.queue.SubQueue(owner.subQueueKey), owner.item)) {
 					return
 				}
 			}
-			if t != owner && !yield(t, rank) {
+			if (own == nil || own.preempts()) && !yield(t, rank) {
 				return
 			}
 		}
@@ -80,7 +79,7 @@ func (ex *explainer) position(t *Task) (ahead int, behind Behind) {
 	}
 	var earlier []rankedTask
 	var ownRank queue.Rank
-	for other, rank := range ex.pools.expectedOrder(t.pool).withReservation() {
+	for other, rank := range ex.pools.expectedOrder(t.pool).withReservations() {
 		if other == t {
 			ownRank = rank
 			break
@@ -103,7 +102,7 @@ func whyAhead(other, t *Task, otherRank, rank queue.Rank) string {
 	decidedByClass := otherRank.Class < rank.Class
 	switch {
 	case other.Reservation() != nil && rank.Before(otherRank):
-		return "GPUs were reserved for that task before this one was first"
+		return "that task was first when this one came, and the next GPUs are reserved for it"
 	case otherRank.Class == queue.Woken:
 		return "a parked task gets its GPUs back first"
 	case decidedByClass && otherRank.Class == queue.Guaranteed:
@@ -112,6 +111,8 @@ func whyAhead(other, t *Task, otherRank, rank queue.Rank) string {
 		return "an admin has allowed that work high priority"
 	case decidedByClass && rank.Class == queue.AboveFloor:
 		return "models above their floor get only GPUs that no task wants"
+	case decidedByClass && rank.Class == queue.ExceedsShare:
+		return "that work fits in its tenant's fair share, and this task does not fit in yours"
 	case decidedByClass && other.Tenant() != t.Tenant():
 		return usedLess
 	case other.moreUrgentThan(t):
@@ -135,8 +136,38 @@ func (e *Engine) Positions(pool string) map[work.TaskID]int {
 		return nil
 	}
 	out := make(map[work.TaskID]int, p.queue.Len())
-	for t := range e.pools.expectedOrder(p).withReservation() {
+	for t := range e.pools.expectedOrder(p).withReservations() {
 		out[t.ID] = len(out) + 1
 	}
 	return out
+}
+
+// First returns the task at position 1 of a pool's queue, or nil.
+func (e *Engine) First(pool string) *Task {
+	if p := e.pools.byName[pool]; p != nil {
+		for t := range e.pools.expectedOrder(p).withReservations() {
+			return t
+		}
+	}
+	return nil
+}
+
+// describeOvertaking says which later tasks may start before a task in the queue, or returns "" if none may.
+func (ex *explainer) describeOvertaking(t *Task) string {
+	switch own := t.Reservation(); {
+	case own != nil && own.preempts():
+		return ""
+	case own != nil && len(gpusOf(own.Parts)) > 0:
+		return "it gets the next GPUs; a later task may use one meanwhile only if it is expected to end in time, or agreed to be requeued"
+	case ex.placer.whyBlocked(t).Code != "":
+		return "later tasks may pass it while it is blocked"
+	case len(ex.placer.keptFrom(t, t.pool)) > ex.placer.floorBeside(t.pool, t.request(), true /* onlyUsable */):
+		return "later tasks may pass it: nothing is reserved for it while the models keep GPUs that it needs"
+	}
+	if endless := ex.backfill.endlessInTheWay(t); len(endless) > 0 {
+		return "later tasks may pass it: it needs the GPUs, CPUs or memory of " + taskList(endless, ex.visibleTo(t)) +
+			", and nothing is kept behind a notebook, a server or a job that has run for " + work.FormatDuration(endlessAfter) +
+			", unless its time limit ends within a week"
+	}
+	return "later tasks may pass it if they can start while it cannot, or rank higher by fair share or priority"
 }

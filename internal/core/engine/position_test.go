@@ -169,6 +169,7 @@ func TestShortJobBackfillsWhileWideJobAwaitsModels(t *testing.T) {
 		l.expect(work.StateRunning, short)
 	}
 	l.expect(work.Queued, wide, l.job(1, work.Spec{Tenant: "b", MaxRuntime: time.Hour}), l.job(1, work.Spec{Tenant: "b", Priority: work.High}))
+	l.pass(l.now.Add(2 * time.Minute))
 	l.step(FloorSet{"p", &work.Floor{GPUs: 1, Needed: 1, Request: work.Request{GPUs: 1}}})
 	l.expect(work.Queued, l.job(1, work.Spec{Tenant: "b", MaxRuntime: time.Minute}))
 }
@@ -181,15 +182,14 @@ func TestWrongPredictionBackfillsOnlyOnce(t *testing.T) {
 	l.expect(work.StateRunning, long)
 	l.pass(l.now.Add(2 * time.Hour))
 	l.expect(work.StateRunning, wide)
-	next := &Reservation{Task: wide.ID, At: l.now.Add(time.Hour)}
-	if last := l.e.predictor.lastBackfillStart(long, next, next.At); last != 0 {
+	if _, last := l.e.backfill.terms(long, window{first: wide, predicted: l.now.Add(time.Hour)}); last != 0 {
 		t.Errorf("after it has overstayed one reservation, it may backfill the next for %s", last.Sub(l.now))
 	}
 }
 
 func TestReservationIsShownFirst(t *testing.T) {
 	l := newFloorLab(t, 4, work.Floor{})
-	running := l.job(2, work.Spec{Tenant: "b", MaxRuntime: 2 * time.Hour})
+	running := l.job(1, work.Spec{Tenant: "b", MaxRuntime: 2 * time.Hour})
 	l.job(2, work.Spec{Tenant: "b", MaxRuntime: 8 * time.Hour})
 	l.pass(l.now.Add(90 * time.Minute))
 	reserved := l.job(2, work.Spec{Tenant: "b"})
@@ -199,7 +199,7 @@ func TestReservationIsShownFirst(t *testing.T) {
 	if positions := l.e.Positions("p"); positions[reserved.ID] != 1 || positions[wide.ID] != 2 || first.Behind != (Behind{}) {
 		t.Errorf("the positions are %v, and the task with the reservation is behind %+v", positions, first.Behind)
 	}
-	l.says(second.Behind.Why, "were reserved")
+	l.says(second.Behind.Why, "are reserved")
 	l.step(Cancel{Task: running.ID})
 	l.expect(work.StateRunning, reserved)
 }
@@ -219,8 +219,11 @@ func TestBehindCountsOnlyTheTasksOfItsReason(t *testing.T) {
 
 // A reservation behind a task of unknown length has no time, but its task can have an estimate from other GPUs.
 func TestReasonDoesNotDenyTheEstimate(t *testing.T) {
-	d := drawNewcomer(5167, true)
-	x, _ := d.e.Explain(d.id)
+	l := newFloorLab(t, 4, work.Floor{})
+	l.job(2, work.Spec{})
+	l.job(2, work.Spec{Estimate: 100 * time.Hour})
+	l.pass(l.now.Add(time.Minute))
+	x, _ := l.e.Explain(l.job(2, work.Spec{Tenant: "b"}).ID)
 	if x.Start.Likely == 0 || !strings.HasSuffix(x.Reason.Msg, "as they become free") {
 		t.Errorf("its start is %+v, and its reason %q", x.Start, x.Reason.Msg)
 	}

@@ -126,7 +126,7 @@ func (pe *preemption) worthRestarts(t *Task, plan recall.Plan) bool {
 	}
 
 	// Estimate how long t would wait without the restarts.
-	_, at, ok := pe.predictor.earliestFit(t, pe.placer.query(t))
+	_, at, ok := pe.cluster.EarliestFit(pe.placer.query(t), pe.now, leaseEnds{pe.leases, t, pe.predictor.expectedEnd})
 	if !ok || at >= never {
 		return true // it might wait for ever
 	}
@@ -189,7 +189,7 @@ func (pr *preemptor) reasonFor(victim recall.Victim) work.Reason {
 	case victim.Action == work.MovePreempt && pr.lentFloorTo(victimTask):
 		return work.Preempted.Reasonf("preempted by the models, whose floor it had borrowed; it is requeued and keeps its queue position")
 	case victim.Action == work.MovePreempt && pr.checkBackfillOverrun(victimTask):
-		return work.Preempted.Reasonf("preempted by %s, whose reservation it had backfilled and overstayed; it is requeued and keeps its queue position",
+		return work.Preempted.Reasonf("preempted by %s, whose reserved GPUs it had borrowed; it is requeued and keeps its queue position",
 			preemptorName)
 	case victim.Action == work.MovePreempt && pr.preemptsUnconditionally(victimTask):
 		return work.Preempted.Reasonf("preempted by %s, which has a higher priority; it is requeued and keeps its queue position",

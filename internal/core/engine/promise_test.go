@@ -328,19 +328,21 @@ func gang(seed uint64, leftOut map[int]bool, p mutator) (start work.Time, past m
 	}
 	m.setUp(work.Pool{PriorityWeight: &weight}, 2, 4, append(tenants, work.Tenant{Name: "z"})...)
 	for i := range 8 {
-		if runs := time.Duration(10+m.rng.IntN(45)) * time.Minute; m.rng.IntN(4) > 0 { // within the reservation horizon
+		if runs := time.Duration(10+m.rng.IntN(45)) * time.Minute; m.rng.IntN(4) > 0 {
 			m.submit(work.Spec{Tenant: tenants[i].Name, Request: work.Request{GPUs: 1}, Estimate: runs, MaxRuntime: runs + time.Minute}, runs)
 		}
 	}
 	id := m.submit(work.Spec{Tenant: "z", Request: pickOf(m.rng, work.Request{GPUs: 4}, work.Request{GPUs: 2, Members: 3}, work.Request{GPUs: 1, Members: 8})}, time.Hour)
-	shorts := map[work.TaskID]int{}
+	shorts, wentAhead := map[work.TaskID]int{}, map[work.TaskID]bool{}
 	for i := range 30 {
 		m.pass(m.now.Add(time.Duration(m.rng.IntN(10)) * time.Minute))
 		limit := time.Duration(1+m.rng.IntN(100)) * time.Minute
 		runs := time.Duration(m.rng.Int64N(int64(limit))) + 1
 		r := pickOf(m.rng, work.Request{GPUs: 1}, work.Request{GPUs: 2}, work.Request{Milli: 300})
 		if !leftOut[i] {
-			shorts[m.submit(work.Spec{Tenant: "z", Request: r, Estimate: limit, MaxRuntime: limit}, runs)] = i
+			short := m.submit(work.Spec{Tenant: "z", Request: r, Estimate: limit, MaxRuntime: limit}, runs)
+			shorts[short] = i
+			wentAhead[short] = m.e.First("p") == m.e.tasks[short] // It fits in the fair share, and no GPU was waiting.
 		}
 	}
 	m.pass(m.now.Add(24 * time.Hour))
@@ -350,7 +352,7 @@ func gang(seed uint64, leftOut map[int]bool, p mutator) (start work.Time, past m
 	}
 	past = map[int]bool{}
 	for short, i := range shorts { // map order is irrelevant: a set
-		if at, ok := m.started[short]; ok && at < start {
+		if at, ok := m.started[short]; ok && at < start && !wentAhead[short] {
 			past[i] = true
 		}
 	}
@@ -358,15 +360,13 @@ func gang(seed uint64, leftOut map[int]bool, p mutator) (start work.Time, past m
 }
 
 // noWindow is a mutation: backfilled tasks may run two hours into the reservation.
-func noWindow(*Engine) func(Fact) Fact {
-	return func(f Fact) Fact {
-		if r, ok := f.(ReservationSet); ok && len(r.Parts) > 0 {
-			r.At = r.At.Add(2 * time.Hour)
-			return r
-		}
-		return f
-	}
+func noWindow(e *Engine) func(Fact) Fact {
+	e.backfill.endByLimit = func(l *Lease) work.Time { return e.backfill.limitOrAnHour(l).Add(2 * time.Hour) }
+	return nil
 }
+
+// limitSlack is by how much the time limits and grace periods of the tasks in the gang's way exceed their run times.
+const limitSlack = time.Minute + 10*time.Second
 
 // TestGangIsNotDelayed compares a gang's start time with and without the backfilled tasks.
 func TestGangIsNotDelayed(t *testing.T) {
@@ -377,11 +377,11 @@ func TestGangIsNotDelayed(t *testing.T) {
 			t.Fatalf("seed %d: %v", seed, err)
 		}
 		passed += len(past)
-		if without, _, err := gang(seed, past, nil); err != nil || with > without {
+		if without, _, err := gang(seed, past, nil); err != nil || with > without.Add(limitSlack) {
 			t.Errorf("seed %d: the gang was delayed %s by %d backfilled tasks, %v", seed, with.Sub(without), len(past), err)
 		}
 		with, past, err = gang(seed, nil, noWindow)
-		if without, _, errToo := gang(seed, past, noWindow); err == nil && errToo == nil && with > without {
+		if without, _, errToo := gang(seed, past, noWindow); err == nil && errToo == nil && with > without.Add(limitSlack) {
 			late++
 		}
 	}

@@ -189,13 +189,9 @@ func (w *world) sameDecisions() error {
 		t.expectedEnd = 0
 		t.predictedAt = 0
 		t.nextPreemptAt = 0
-		t.nextReserveAt = 0
 		t.failedSearch = failedSearch{}
 		// A restart gives every task its whole TTL again, by design, and reservations depend on what is left.
 		fresh.tasks[t.ID].ttl = ttlUse{offset: t.ttlUsed(w.now), queuedAt: t.QueuedAt}
-	}
-	for _, p := range w.e.pools.all {
-		p.nextReserveAt = 0
 	}
 	var want []string
 	for _, f := range fresh.Step(w.now, ResendAfterRecovery{}).Facts {

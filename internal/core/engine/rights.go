@@ -147,7 +147,7 @@ func (pr *preemptor) lentFloorTo(v *Task) bool { return pr.reclaimsFloor && v.Lo
 // checkBackfillOverrun reports whether v backfilled the preemptor's reservation and is still running at the
 // reservation's start (Backfill.Until). If that time is still ahead, it schedules the next victim search for no later.
 func (pr *preemptor) checkBackfillOverrun(v *Task) bool {
-	if !pr.reservationOverstayed || !v.lease.backfills(pr.task) {
+	if !pr.reservationOverstayed || !pr.borrowsFrom(v.lease, pr.task) {
 		return false
 	}
 	pr.retryNoLaterThan(v.Backfill.Until)
@@ -161,7 +161,7 @@ func (pr *preemptor) hostsWithBackfillOverrun() (hosts []int) {
 	if r == nil {
 		return nil
 	}
-	overdue := func(l *Lease) bool { return l.backfills(pr.task) && pr.now >= l.task.Backfill.Until }
+	overdue := func(l *Lease) bool { return pr.borrowsFrom(l, pr.task) && pr.now >= l.task.Backfill.Until }
 	hostHasOverdue := func(p work.Part) bool { return slices.ContainsFunc(pr.leases.onHost[p.Host], overdue) }
 	if !slices.ContainsFunc(r.Parts, hostHasOverdue) {
 		return nil

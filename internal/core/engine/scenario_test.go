@@ -611,7 +611,7 @@ func (s *scenario) spec(t *testing.T, d *datadriven.TestData) work.Spec {
 
 // taskOption reads [class=] [max-runtime=] [retries=] [estimate=] [checkpoint=] [deadline=FROM-NOW]
 // [grace=] [after=TASK,…] [after-any=TASK,…] [hold] [array=FIRST-LAST] [on-idle=] [on-resize=]
-// [signal=] [min=] [max=] [no-share] [no-preempt] [label=KEY:VALUE] [terminal=COLSxROWS], and after
+// [signal=] [min=] [max=] [no-share] [no-preempt] [requeue] [label=KEY:VALUE] [terminal=COLSxROWS], and after
 // gpus= [hosts=NAME,…].
 func taskOption(s *work.Spec, key, v string, now work.Time) (err error) {
 	switch key {
@@ -662,6 +662,8 @@ func taskOption(s *work.Spec, key, v string, now work.Time) (err error) {
 		s.NoShare = true
 	case "gives-back":
 		s.Revocable = true
+	case "requeue":
+		s.Requeue = new(true)
 	case "no-preempt":
 		s.NoPreempt = true
 	case "label":

@@ -92,6 +92,9 @@ func (s *scenario) fact(f Fact) string {
 		if b := f.Backfill; b.For != 0 {
 			parts = append(parts, fmt.Sprintf("backfilled before task %d for %s", b.For, b.Until.Sub(s.now).Round(time.Second)))
 		}
+		if f.Backfill.Stays || f.KeepsLentGPUs {
+			parts = append(parts, "it stays")
+		}
 		return fmt.Sprintf("task %d holds, epoch %d: %s", f.Task, f.Epoch, strings.Join(parts, "; "))
 	case UtilisationClassified:
 		return fmt.Sprintf("task %d uses its GPUs: %s since %s, p95 %.2f", f.Task, cmp.Or(string(f.Utilisation.Kind), "unknown"), f.Utilisation.Since.Std().Format("15:04:05"), f.Utilisation.Compute)
@@ -185,11 +188,17 @@ func (s *scenario) reserved(f ReservationSet) string {
 	if len(f.Parts) == 0 {
 		return fmt.Sprintf("the reservation for task %d is dropped", f.Task)
 	}
+	if len(gpusOf(f.Parts)) == 0 {
+		return fmt.Sprintf("task %d keeps its turn", f.Task)
+	}
 	var parts []string
 	for _, p := range f.Parts {
 		parts = append(parts, s.part(p))
 	}
 	line := fmt.Sprintf("reserved for task %d: %s; ", f.Task, strings.Join(parts, "; "))
+	if f.Renewed {
+		line = "still " + line
+	}
 	if f.At == 0 {
 		line += "nobody knows until when"
 	} else {

@@ -22,6 +22,7 @@ type taskControl struct {
 	taskStore *taskStore
 	placer    *placer
 	predictor *predictor
+	backfill  *backfill
 	lifecycle *lifecycle
 
 	retainedForArrays int // ended tasks beyond Config.KeepEnded whose arrays cannot be dropped yet; not stored
@@ -197,13 +198,11 @@ func (tc *taskControl) checkExtension(t *Task) error {
 		return slices.ContainsFunc(tc.leasesOnGPU(gpu), func(l *Lease) bool { return l.Task == t.ID })
 	}
 
-	// The task must not delay another tenant's reservation of its GPUs, nor the reservation that it backfilled.
 	for _, p := range tc.pools.all {
 		for _, r := range p.Reservations {
 			reservingSpec := tc.tasks[r.Task].Spec
-			reservedByOtherTenant := reservingSpec.Tenant != t.Tenant() && anyGPU(r.Parts, holds)
-			wouldDelay := (reservedByOtherTenant || t.Backfill.For == r.Task) && ends > r.At
-			if !wouldDelay {
+			inTheWay := t.Backfill.For == r.Task || reservingSpec.Tenant != t.Tenant() && anyGPU(r.Parts, holds)
+			if !inTheWay || ends <= tc.backfill.latestExtension(t.lease, r) {
 				continue
 			}
 			when := ""

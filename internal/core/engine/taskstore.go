@@ -232,6 +232,9 @@ func (ts *taskStore) requeue(t *Task, oldState work.State, code work.Code) {
 	if oldState == work.Starting && isAllocFailure(code) {
 		t.AllocFailures++
 	}
+	if oldState != work.Starting {
+		t.RestartReason = t.Reason
+	}
 	if code == work.Retried {
 		t.RetryCount++
 	}

@@ -32,6 +32,7 @@ func drawPool(r *rand.Rand) work.Pool {
 		p.LatencyReserveGPUs = pickOf(r, 0, 0, 0.5, 2)
 		p.CrossTenantTimeSlicing = r.IntN(3) == 0
 		p.PreemptLower = r.IntN(2) == 0
+		p.RequeueByDefault = p.PreemptPerHour == 0
 		p.HighPriority.Restricted = r.IntN(4) == 0
 		p.TimeLimits = pickOf(r, nil, []work.TimeLimit{{MaxRun: time.Hour}})
 		p.Elastic.OnIdle = pickOf(r, nil, map[work.Class]work.IdleAction{work.Interactive: work.IdlePark})
@@ -75,6 +76,8 @@ func (n *neighbourhood) rarerOptions(s *work.Spec) {
 		s.OnResize, s.MinMilli = work.ResizeRestart, 1000
 	case 7:
 		s.Hold = true
+	case 8, 9:
+		s.Requeue = new(!s.NoPreempt)
 	}
 }
 

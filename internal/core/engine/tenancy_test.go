@@ -225,7 +225,7 @@ func (n *tenancy) checkReason(t *Task) {
 	case work.WaitWake:
 		holds = !strings.Contains(why.Msg, "being preempted") || slices.ContainsFunc(n.e.Leases(), (*Lease).vacating)
 	case work.WaitGPUs:
-		holds = n.e.cluster.Find(n.e.placer.query(t)) == nil || strings.Contains(why.Msg, "lent") && t.nonPreemptible() && t.pool.parked > 0
+		holds = n.e.cluster.Find(n.e.placer.query(t)) == nil || strings.Contains(why.Msg, "lent") && !t.mayBorrowParked() && t.pool.parked > 0
 	}
 	n.expect("true reason", holds, t)
 }

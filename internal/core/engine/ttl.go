@@ -305,12 +305,13 @@ func (tt *ttlPolicy) leasesByTenant() map[string][]*Lease {
 	return out
 }
 
-// withoutTenant frees a tenant's leases and lifts its reservations, until undo is called.
+// withoutTenant frees a tenant's leases and lifts its reservations, until undo is called. It also lifts those for which no
+// GPU is waiting yet, because they keep nothing from the tenant.
 func (tt *ttlPolicy) withoutTenant(tenant string, leases []*Lease) (undo func()) {
 	var suspended []*Reservation
 	for _, p := range tt.pools.all {
 		for _, r := range p.Reservations {
-			if r.inForce && tt.tasks[r.Task].Tenant() == tenant {
+			if r.inForce && (tt.tasks[r.Task].Tenant() == tenant || !r.preempts() && !tt.hasWaitingGPU(r)) {
 				tt.suspendReservation(r)
 				suspended = append(suspended, r)
 			}

@@ -2,6 +2,7 @@ package placement
 
 import (
 	"cmp"
+	"iter"
 	"slices"
 
 	"github.com/gpupool/gpupool/internal/core/gpu"
@@ -38,29 +39,11 @@ func (c *Cluster) setReserved(p work.Part, on bool) {
 // Usable reports whether a GPU is healthy, not reserved, and on a schedulable host, whether or not it is in use.
 func (c *Cluster) Usable(n int) bool { return c.usable(c.GPUs[n]) }
 
-// CanBeStarved reports whether smaller fractional requests could starve this one by taking whatever becomes
-// free. That holds for a fraction above the smallest, and for whole GPUs while some GPUs of a suitable
-// model are partitioned or shared.
-func (c *Cluster) CanBeStarved(pool string, r work.Request) bool {
-	if r.IsFractional() {
-		return c.MinMilli(pool, r)/r.MemberCount() > smallestMilli
-	}
-	for _, m := range c.CandidateModels(pool, r) {
-		if mi := c.pools[pool].byModel[m]; mi.partitioned+mi.sharedCount > 0 {
-			return true
-		}
-	}
-	return false
-}
-
-// smallestMilli is the smallest MIG instance, a seventh of a GPU, in thousandths. A request of this size is assumed to
-// fit into whatever becomes free.
-const smallestMilli = 143
-
 // Holders tells a reservation search when each running allocation is expected to end, and what it holds.
 type Holders interface {
 	ExpectedEnd(work.Owner) work.Time
-	Part(work.Owner) *work.Part
+	// PartsOn yields the allocations on a host, with or without GPUs.
+	PartsOn(host int) iter.Seq2[work.Owner, *work.Part]
 }
 
 // EarliestFit finds where a request will fit first, if all holders end when expected and nothing new is
@@ -82,6 +65,26 @@ func (c *Cluster) EarliestFit(q Query, now work.Time, h Holders) (parts []work.P
 		}
 	}
 	return parts, at, ok
+}
+
+// ReadyAt returns when a request will fit on the GPUs of parts, which must not be reserved at the time. It reports false
+// if a host will never have the CPUs or memory.
+func (c *Cluster) ReadyAt(q Query, parts []work.Part, now work.Time, h Holders) (at work.Time, ok bool) {
+	rs := &reservationSearch{c: c, q: q, now: now, holders: h}
+	at, members := now, map[int]int64{} // by host
+	for _, p := range parts {
+		for _, s := range p.Slices {
+			at = max(at, rs.gpuReadyAt(c.ModelOf(s.GPU), c.GPUs[s.GPU]))
+		}
+		members[p.Host]++
+		n := members[p.Host]
+		hostReady, ok := rs.hostReadyAt(c.Hosts[p.Host], resources{n * q.Request.CPUMilli, n * q.Request.MemMiB})
+		if !ok {
+			return 0, false
+		}
+		at = max(at, hostReady)
+	}
+	return at, true
 }
 
 type reservationSearch struct {
@@ -254,7 +257,6 @@ func (rs *reservationSearch) shareReadyAt(g *GPU, ends []work.Time, fit work.Fit
 }
 
 // hostReadyAt returns when a host will have the given CPU and memory free, or false if it never can.
-// It counts only the releases of tasks on the host's GPUs.
 func (rs *reservationSearch) hostReadyAt(h *Host, need resources) (work.Time, bool) {
 	free := h.available()
 	if free.covers(need) {
@@ -269,29 +271,17 @@ func (rs *reservationSearch) hostReadyAt(h *Host, need resources) (work.Time, bo
 		freed resources
 	}
 	var ends []release
-	seen := map[work.Owner]bool{}
-	for _, n := range h.GPUs {
-		for i := range rs.c.GPUs[n].Allocations {
-			o := rs.c.GPUs[n].Allocations[i].Owner
-			if seen[o] {
-				continue
-			}
-			seen[o] = true
-			if p := rs.holders.Part(o); p != nil {
-				ends = append(ends, release{max(rs.holders.ExpectedEnd(o), rs.now), resources{p.CPUMilli, p.MemMiB}})
-			}
-		}
+	for o, p := range rs.holders.PartsOn(h.Number) {
+		ends = append(ends, release{max(rs.holders.ExpectedEnd(o), rs.now), resources{p.CPUMilli, p.MemMiB}})
 	}
 
 	slices.SortStableFunc(ends, func(a, b release) int { return cmp.Compare(a.at, b.at) })
-	at := rs.now
 	for _, e := range ends {
 		free.cpu += e.freed.cpu
 		free.mem += e.freed.mem
-		at = e.at
 		if free.covers(need) {
-			break
+			return e.at, true
 		}
 	}
-	return at, true // This is a lower bound, because tasks without GPUs may hold the rest for longer.
+	return 0, false // The rest is reserved for other tasks.
 }

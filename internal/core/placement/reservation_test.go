@@ -2,6 +2,7 @@ package placement
 
 import (
 	"cmp"
+	"iter"
 	"math"
 	"slices"
 	"testing"
@@ -79,7 +80,17 @@ type holders struct {
 
 func (h holders) ExpectedEnd(o work.Owner) work.Time { return h.ends[task(o)] }
 
-func (h holders) Part(o work.Owner) *work.Part { return &h.b.held[task(o)][o.Member] }
+func (h holders) PartsOn(host int) iter.Seq2[work.Owner, *work.Part] {
+	return func(yield func(work.Owner, *work.Part) bool) {
+		for _, o := range h.b.owners() {
+			for i := range h.b.held[o] {
+				if p := &h.b.held[o][i]; p.Host == host && !yield(o, p) {
+					return
+				}
+			}
+		}
+	}
+}
 
 // soonest ends the tasks one by one, and returns the first time at which Find succeeds.
 func (b *allocations) soonest(q Query, now work.Time, ends map[work.Owner]work.Time) (work.Time, bool) {

@@ -38,6 +38,7 @@ type Elastic struct {
 	MaxMilli  int               `json:"max_milli,omitempty"`     // maximum size, likewise
 	NoShare   bool              `json:"no_share,omitempty"`      // never share its GPU or shrink it for another task
 	NoPreempt bool              `json:"no_preempt,omitempty"`    // never preempt it; it then cannot borrow GPUs
+	Requeue   *bool             `json:"requeue,omitempty"`       // whether it may be requeued to return borrowed GPUs; nil if its user did not say
 	Revocable bool              `json:"gives_back,omitempty"`    // an external lease whose holder releases it on preemption, so it may borrow GPUs
 	Labels    map[string]string `json:"labels,omitempty"`        // see PoolElastic.Exempt
 }
@@ -62,6 +63,8 @@ func (e Elastic) Validate(r Request) error {
 		return Invalidf("signal %q is not known: use one of %s", e.Signal, strings.Join(Signals(), ", "))
 	case e.Signal != "" && e.OnResize != ResizeRestart:
 		return Invalidf("--resize-signal is for tasks that are resized by a restart: add --on-resize restart")
+	case e.NoPreempt && e.Requeue != nil && *e.Requeue:
+		return Invalidf("requeue and no-preempt contradict each other: leave one out")
 	case e.OnIdle == IdleShare && e.NoShare:
 		return Invalidf("on-idle share and no-share contradict each other: leave one out")
 	}

@@ -18,8 +18,20 @@ const FloorQuiet = 3 * time.Minute
 // RequeueLabel is "1" on a job that was submitted with sbatch --requeue, and "0" with --no-requeue.
 const RequeueLabel = "slurm.requeue"
 
-// AskedForRequeue reports whether a Slurm job agreed to be preempted. Slurm's default does not count as consent.
+// AskedForRequeue reports whether a job was submitted with sbatch --requeue. Slurm's default does not count as consent.
 func (s *Spec) AskedForRequeue() bool { return s.Labels[RequeueLabel] == "1" }
+
+// RequeueAnnotation is "true" or "false" on a pod, which sets Elastic.Requeue.
+const RequeueAnnotation = "gpupool.dev/requeue"
+
+// RequeueChoice returns what a task's user said about being requeued, and whether they said anything.
+func (s *Spec) RequeueChoice() (agreed, said bool) {
+	if s.Requeue != nil {
+		return *s.Requeue, true
+	}
+	label, said := s.Labels[RequeueLabel]
+	return label == "1", said
+}
 
 // Floor is what the models of a pool need. The scheduler keeps that many GPUs from other tasks.
 type Floor struct {

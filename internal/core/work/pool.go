@@ -42,8 +42,9 @@ type Pool struct {
 	CrossTenantTimeSlicing bool          `json:"trust,omitempty"`            // different tenants may time-slice one GPU
 	PreemptPerHour         int           `json:"preempt_per_hour,omitempty"` // limit on preemptions in any hour; 0 means unlimited
 
-	PreemptLower bool    `json:"preempt_lower,omitempty"` // a task may preempt its own tenant's work of lower priority
-	HostShare    float64 `json:"host_share,omitempty"`    // the fraction of a host's CPU and memory that is reserved for GPU tasks
+	PreemptLower     bool    `json:"preempt_lower,omitempty"`      // a task may preempt its own tenant's work of lower priority
+	RequeueByDefault bool    `json:"requeue_by_default,omitempty"` // a task whose user did not say counts as having agreed to be requeued
+	HostShare        float64 `json:"host_share,omitempty"`         // the fraction of a host's CPU and memory that is reserved for GPU tasks
 
 	HighPriority HighPriorityRule `json:"high_priority,omitzero"`
 

@@ -1,0 +1,397 @@
+package engine
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/gpupool/gpupool/internal/core/gpu"
+	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/site/hosttest"
+)
+
+// referee checks each fact against the manual's queue rule and its table of victims. It judges on a replica, in the state
+// before the fact, and states the rule in its own terms so that it shares no mistake with the scheduler.
+type referee struct {
+	*Engine
+	seen          map[string]int // how often each clause allowed something
+	startedWithin map[work.TaskID]bool
+	err           error
+}
+
+func (r *referee) judge(now work.Time, f Fact) {
+	r.now = now
+	var clause string
+	var err error
+	switch f := f.(type) {
+	case Placed:
+		r.startedWithin[f.Task] = r.pools.withinGuarantee(r.tasks[f.Task])
+		clause, err = r.judgeStart(r.tasks[f.Task], f.Parts)
+	case ReservationSet:
+		if t := r.tasks[f.Task]; len(f.Parts) == 0 && t == r.first() && !t.Reservation().preempts() {
+			clause, err = r.judgeLostTurn(t)
+		}
+	case LeaseClosing:
+		if t := r.tasks[f.Task]; f.NextState == work.Queued && t.State == work.Yielding {
+			clause, err = r.judgeRestart(t, f.Reason)
+		}
+	}
+	r.seen[clause]++
+	if r.err == nil && err != nil {
+		r.err = fmt.Errorf("at %s: %w", now.Text(), err)
+	}
+	if err := r.Replay(now, f); r.err == nil {
+		r.err = err
+	}
+}
+
+func agreed(t *Task) bool {
+	if t.nonPreemptible() || t.Spec.Requeue != nil {
+		return !t.nonPreemptible() && *t.Spec.Requeue
+	}
+	return t.pool.RequeueByDefault || t.Spec.CheckpointInterval > 0 || t.Spec.Revocable || t.Spec.OnResize == work.ResizeRestart
+}
+
+func (r *referee) isEndless(l *Lease, first *Task) bool {
+	t := l.task
+	isOnLoan := t.Backfill.For == first.ID && !t.Backfill.Stays
+	isBatch := !t.Spec.Class.LatencySensitive() && !t.Spec.IsExternalLease() && !strings.HasPrefix(t.Spec.Name, "Deployment/")
+	isOld := t.RunTimeBeforePark+r.now.Sub(l.Since) >= 48*time.Hour
+	return !l.Closing && !isOnLoan && !t.IsModelWorker() && (!isBatch || isOld) && r.latestReleaseTime(t) > r.now.Add(7*24*time.Hour)
+}
+
+// fitsWithout reports whether t would fit on the GPUs that it may use, if no GPUs were reserved and some leases left.
+func (r *referee) fitsWithout(t *Task, leaves func(*Lease) bool) bool {
+	defer r.reinstateReservations(t.pool, r.suspendReservations(t.pool.backfillReservations()))
+	defer r.placer.hideForbidden(t)()
+	trial := r.cluster.Try()
+	defer trial.Undo()
+	for _, l := range r.leases.sorted() {
+		for i, p := range l.Parts {
+			if p.Phase != PhaseFreed && !l.task.IsParked() && leaves(l) {
+				trial.Free(l.owner(i), p.Part)
+			}
+		}
+	}
+	return r.cluster.Find(r.placer.query(t)) != nil
+}
+
+// first is the task that should get the next GPUs, or nil.
+func (r *referee) first() (first *Task) {
+	p := r.pools.all[0]
+	canBeFirst := func(t *Task) bool {
+		isPreempting := t.Reservation() != nil && t.Reservation().preempts()
+		return t.IsQueued() && !isPreempting && !t.IsModelWorker() && !t.Spec.Request.NeedsNoGPU() && r.placer.whyBlocked(t).Code == "" &&
+			r.fitsWithout(t, func(l *Lease) bool { return !r.isEndless(l, t) })
+	}
+	for _, reservation := range p.backfillReservations() {
+		if t := r.tasks[reservation.Task]; canBeFirst(t) {
+			return t
+		}
+	}
+	for _, t := range r.pools.queuedTasks(p) {
+		if (first == nil || r.pools.ranksBefore(t, first)) && canBeFirst(t) {
+			first = t
+		}
+	}
+	return first
+}
+
+// canUse reports whether the first task has a use for a GPU that another task is getting.
+func (r *referee) canUse(first *Task, g int) bool {
+	defer r.reinstateReservations(first.pool, r.suspendReservations(first.pool.backfillReservations()))
+	defer r.placer.hideForbidden(first)()
+	own := first.Reservation()
+	switch {
+	case !r.cluster.Usable(g) || !slices.Contains(r.suitableGPUs(first.pool, first.request()), r.gpuAt(g)):
+		return false
+	case own == nil:
+		return r.cluster.Feasible(first.pool.Name, work.Request{
+			GPUs: first.request().GPUs, Members: first.request().Members, Models: []string{r.gpuAt(g).Model}}, true)
+	}
+	couldReplace := func(reserved int) bool {
+		isBusy := slices.ContainsFunc(r.leasesOnGPU(reserved), func(l *Lease) bool {
+			return !l.Closing && !l.task.IsModelWorker() && (l.task.Backfill.For == 0 || l.task.Backfill.Stays)
+		})
+		return isBusy && r.gpuAt(g).IsUnallocated() && r.gpuAt(reserved).Host == r.gpuAt(g).Host && first.request().GPUs > 0
+	}
+	return anyGPU(own.Parts, func(reserved int) bool { return reserved == g || couldReplace(reserved) })
+}
+
+func (r *referee) judgeStart(t *Task, parts []work.Part) (clause string, err error) {
+	first := r.first()
+	if first == nil || first == t || !anyGPU(parts, func(g int) bool { return r.canUse(first, g) }) {
+		return "", nil
+	}
+	own, isPrivileged := first.Reservation(), first.hasRestrictedPriority() || r.pools.withinGuarantee(first)
+	switch predicted := r.predictor.queuedRunTime(t); {
+	case t.IsParked():
+		return "a waking task", nil
+	case t.Reservation() != nil && t.Reservation().preempts():
+		return "its victims have left", nil
+	case r.pools.withinGuarantee(t) || r.pools.withinFloor(t):
+		return "a guarantee", nil
+	case t.hasRestrictedPriority() && !first.hasRestrictedPriority():
+		return "an admin's priority", nil
+	case t.Tenant() == first.Tenant() && t.moreUrgentThan(first):
+		return "a more urgent task", nil
+	case r.pools.ranksBefore(t, first) && (own == nil || t.QueuedAt == r.now && !r.isWaiting(own)):
+		return "", nil
+	case own == nil:
+	case agreed(t):
+		return "consent", nil
+	case r.latestReleaseTime(t) <= r.limitsEnd(own):
+		return "a time limit", nil
+	case !isPrivileged && t.Spec.Estimate > 0:
+		return "an estimate", nil
+	case !isPrivileged && predicted.Samples >= 8 && predicted.HasEvidence():
+		return "earlier runs", nil
+	}
+	return "", fmt.Errorf("task %d passes task %d (%s), which is first, on %s; its reservation: %+v",
+		t.ID, first.ID, first.request(), work.GPUList(gpusOf(parts)), own)
+}
+
+func (r *referee) isWaiting(own *Reservation) bool {
+	return anyGPU(own.Parts, func(g int) bool { return r.gpuAt(g).IsUnallocated() })
+}
+
+// limitsEnd is the last time limit among the tasks that can be in a reservation's way. One without has an hour left.
+func (r *referee) limitsEnd(own *Reservation) (end work.Time) {
+	request := r.tasks[own.Task].request()
+	for _, p := range own.Parts {
+		for _, l := range r.leases.onHost[p.Host] {
+			if request.CPUMilli == 0 && !own.overlaps(l.heldParts()) {
+				continue
+			}
+			if limit := r.latestReleaseTime(l.task); limit < never {
+				end = max(end, limit)
+			} else {
+				end = max(end, r.now.Add(time.Hour+r.cfg.Grace))
+			}
+		}
+	}
+	return end
+}
+
+func (r *referee) judgeLostTurn(first *Task) (clause string, err error) {
+	arrivesAhead := func(t *Task) bool {
+		hasRight := r.pools.withinGuarantee(t) || t.hasRestrictedPriority() || t.Tenant() == first.Tenant() && t.moreUrgentThan(first)
+		return (t.QueuedAt == r.now || hasRight) && r.pools.ranksBefore(t, first)
+	}
+	if !r.isWaiting(first.Reservation()) && slices.ContainsFunc(r.pools.queuedTasks(first.pool), arrivesAhead) {
+		return "going ahead while no GPU waits", nil
+	}
+	return "", fmt.Errorf("a later task passes task %d (%s), which was first with %+v", first.ID, first.request(), first.Reservation())
+}
+
+func (r *referee) judgeRestart(v *Task, why work.Reason) (row string, err error) {
+	by := r.pools.preemptorOf(v.ID)
+	switch {
+	case why.Code == work.Requeued || why.Code == work.TimeLimitReached || why.Code == work.Retried:
+		return "", nil // Its user or an admin asked for that.
+	case r.onDrainingGPU(v.lease):
+		return "restart for a drain", nil
+	case why.Code == work.Idle && v.idleAction() == work.IdleYield, why.IsMove() && v.Spec.OnResize == work.ResizeRestart:
+		return "", nil
+	case why.Code != work.Preempted || v.nonPreemptible():
+	case by == nil:
+		for _, b := range r.bookings.All() {
+			wasWarned := v.lease.Since <= b.From.Add(-24*time.Hour) || r.startedWithin[v.ID] || v.lease.ResumedFromEpoch != 0
+			if b.From <= r.now && (agreed(v) || v.Spec.Estimate > 0 || v.IsModelWorker() || wasWarned) {
+				return "restart for a booking", nil
+			}
+		}
+	case by.Tenant() != v.Tenant() && r.pools.withinGuarantee(by):
+		return "restart for a guarantee", nil
+	case by.Tenant() == v.Tenant() && by.pool.PreemptLower && by.Spec.Outranks(v.Spec):
+		return "restart for its tenant's priority", nil
+	case by.IsParked() && (agreed(v) || v.IsModelWorker() || v.ParkableIfDynamic()):
+		return "restart for a wake", nil
+	case by.IsModelWorker() && v.Loan == floorLoan && agreed(v):
+		return "restart for the floor", nil
+	case v.Backfill.For != 0 && (agreed(v) || v.Spec.Estimate > 0 && r.now >= v.Backfill.Until):
+		return "restart for a reservation", nil
+	}
+	return "", fmt.Errorf("task %d is restarted unasked: %s", v.ID, why.Msg)
+}
+
+// fullPool is a pool with a standing queue: one server, or three hosts of two GPU models, with processes or pods.
+type fullPool struct {
+	*neighbourhood
+	referee *referee
+	hasPods bool
+}
+
+func newFullPool(seed uint64, p mutator) fullPool {
+	cfg := testConfig()
+	cfg.MaxGrace, cfg.KeepEnded = testGrace, 1000
+	f := fullPool{neighbourhood: &neighbourhood{harness: newHarness(seed, cfg, p)}, hasPods: seed%4 == 3}
+	f.referee = &referee{Engine: New(cfg), seen: map[string]int{}, startedWithin: map[work.TaskID]bool{}}
+	f.e.Follow(func(fact Fact) { f.referee.judge(f.e.now, fact) })
+	f.slowStops = f.rng.IntN(2) == 0
+	f.step(SetPools{[]work.Pool{{
+		Name: "p", Mode: work.Dynamic, OnKubernetes: f.hasPods, MinRuntime: testMinRuntime, PreemptLower: seed%7 == 0, RequeueByDefault: seed%11 == 10,
+		Booking: work.BookingRules{MaxDuration: 24 * time.Hour, MaxAdvance: 99 * time.Hour, MaxPerTenant: 1, UnusedTimeout: 15 * time.Minute},
+	}}})
+	for _, name := range []string{"a", "b", "c", work.ModelsTenant} {
+		f.step(SetTenant{work.Tenant{Name: name}})
+	}
+	f.step(SetTenant{work.Tenant{Name: "d", GuaranteeGPUs: pickOf(f.rng, 0, 0, 2.0), LimitGPUs: pickOf(f.rng, 0, 4.0)}})
+
+	inventory, models := Inventory{Site: "test"}, []string{"H100-80GB"}
+	if seed%2 == 1 {
+		models = []string{"H100-80GB", "H100-80GB", "T4"}
+	}
+	for h, model := range models {
+		host := gpu.HostInfo{Name: fmt.Sprint("h", h), CPUMilli: 64000, MemMiB: 2 << 20}
+		for g := range max(8/len(models), 4) {
+			host.GPUs = append(host.GPUs, gpu.GPUInfo{ID: fmt.Sprint(h, ".", g), Model: model})
+		}
+		inventory.Hosts = append(inventory.Hosts, host)
+	}
+	f.step(inventory)
+	if seed%5 == 0 {
+		f.step(FloorSet{"p", &work.Floor{GPUs: 1, Request: work.Request{GPUs: 1}}})
+	}
+	return f
+}
+
+func (f fullPool) submitSome() {
+	r := f.rng
+	s := work.Spec{Tenant: pickOf(r, "a", "b", "c", "d"), Priority: pickOf(r, work.Normal, work.Normal, work.Normal, work.Low, work.High)}
+	s.Request = pickOf(r, work.Request{GPUs: 1}, work.Request{GPUs: 1}, work.Request{GPUs: 2}, work.Request{GPUs: 4}, work.Request{GPUs: 2, Members: 3},
+		work.Request{Milli: 143}, work.Request{Milli: 400})
+	s.Request.Models = pickOf(r, nil, nil, []string{"H100-80GB"}, []string{"T4"})
+	s.Request.CPUMilli = pickOf[int64](r, 0, 0, 8000, 24000)
+	runs, count := pickOf(r, f.minutes(50), f.minutes(50), f.minutes(600), f.minutes(6000)), 1
+	switch r.IntN(10) {
+	case 0:
+		s.Requeue = new(r.IntN(4) > 0)
+	case 1:
+		s.CheckpointInterval = time.Minute
+	case 2:
+		s.Estimate = pickOf(r, runs, runs/4)
+	case 3, 4:
+		s.MaxRuntime = pickOf(r, runs+time.Minute, time.Hour, 30*24*time.Hour)
+	case 5:
+		s.Name, s.Class, s.OnIdle, s.Request = "Deployment/notebook", work.Interactive, work.IdlePark, work.Request{GPUs: 1}
+	case 6: // A sweep, whose runs become predictable, though not all.
+		s = work.Spec{Tenant: "a", Name: "Job/sweep", Priority: work.Normal, Request: work.Request{GPUs: 1}}
+		runs, count = 10*time.Minute, 5
+	case 7:
+		s.NoPreempt = true
+	}
+	for range count {
+		if f.hasPods {
+			s.Name, s.AdoptedWorkload, s.OnIdle = strings.Replace("Job/"+s.Name, "Job/Deployment", "Deployment", 1), fmt.Sprint(f.e.LastTask()), ""
+		}
+		f.try(func() { f.submit(s, pickOf(r, runs, runs, runs, runs, runs, runs, runs, 3*runs)) })
+	}
+}
+
+func (f fullPool) act() {
+	tasks := slices.DeleteFunc(f.e.Tasks(), (*Task).HasEnded)
+	if f.e.pools.all[0].waiting < 8 {
+		f.submitSome()
+		return
+	}
+	t := pickOf(f.rng, tasks...)
+	events := []Event{Cancel{Task: t.ID}, Hold{Task: t.ID, On: !t.OnHold}, ChangeSpec{Task: t.ID, Priority: new(work.High), Operator: true}, Tick{}}
+	for _, t := range tasks {
+		switch {
+		case t.IsParked():
+			events = append(events, Wake{t.ID, "its owner"})
+		case t.IsRunning() && t.Spec.OnIdle == work.IdlePark:
+			events = append(events, Park{t.ID, "its owner"})
+		}
+	}
+	switch n := f.rng.IntN(40); {
+	case n == 0:
+		events = []Event{Book{"b", "p", 1, f.now.Add(f.minutes(3000)), time.Hour, "b"}}
+	case n == 1:
+		g := f.rng.IntN(len(f.e.cluster.GPUs))
+		f.try(func() { f.step(SetGPUVerdict{GPU: g, Action: gpu.VerdictDrain, By: "an admin"}) })
+		events = []Event{SetGPUVerdict{GPU: g, By: "an admin"}}
+	case n < 6 && f.e.pools.all[0].Floor != nil && f.e.pools.all[0].workerMilli == 0:
+		worker := work.Elastic{Labels: map[string]string{work.WorkerLabel: "1"}}
+		f.submit(work.Spec{Tenant: work.ModelsTenant, Class: work.Inference, Request: work.Request{GPUs: 1}, Elastic: worker}, time.Hour)
+	}
+	f.try(func() { f.step(pickOf(f.rng, events...)) })
+}
+
+func playFullPool(seed uint64, p mutator) (seen map[string]int, err error) {
+	f := newFullPool(seed, p)
+	for i := 0; i < 150 && f.referee.err == nil && f.err == nil; i++ {
+		f.act()
+		f.pass(f.now.Add(pickOf(f.rng, time.Second, f.minutes(10), f.minutes(10), f.minutes(240))))
+		if f.err == nil {
+			f.err = f.e.Check()
+		}
+	}
+	if f.err != nil {
+		return nil, f.err
+	}
+	return f.referee.seen, f.referee.err
+}
+
+// TestQueueRule checks two invariants in drawn full pools. A GPU that the first task can use goes to another task only by
+// a clause of the rule. Every restart matches a row of the table of victims, which asks for consent to every loan.
+func TestQueueRule(t *testing.T) {
+	t.Parallel()
+	seeds, total := max(hosttest.Scaled(t, *histories/10), 200), map[string]int{}
+	if testing.Short() {
+		seeds = 12
+	}
+	for seed := range uint64(seeds) {
+		seen, err := playFullPool(*firstLab+seed, nil)
+		if err != nil {
+			t.Errorf("seed %d: %v", *firstLab+seed, err)
+		}
+		for clause, n := range seen { // map order is irrelevant: sums
+			total[clause] += n
+		}
+	}
+	delete(total, "")
+	t.Logf("%d pools: %v", seeds, total)
+	const clauses = 17
+	if len(total) < clauses && !testing.Short() {
+		t.Errorf("only %d of %d clauses were exercised: %v", len(total), clauses, slices.Sorted(maps.Keys(total)))
+	}
+}
+
+func TestQueueRuleCatchesPlantedBugs(t *testing.T) {
+	t.Parallel()
+	onStart := func(plant func(*Engine)) mutator { return after(func(e *Engine, _ HostJoined) { plant(e) }) }
+	for _, bug := range []struct {
+		name, want string
+		plant      mutator
+	}{
+		{"wide tasks get no reservation", "passes task", onStart(func(e *Engine) {
+			e.reserver.reserves = func(t *Task) bool { return e.reserver.mayBeFirst(t) && t.request().GPUs < 2 }
+		})},
+		{"a higher rank takes waiting GPUs", "passes task", onStart(func(e *Engine) {
+			e.pools.goesAhead = func(t *Task, r *Reservation) bool { return t.inQueue && e.pools.ranksBefore(t, e.tasks[r.Task]) }
+		})},
+		{"a task without a limit counts as having a day left", "passes task", onStart(func(e *Engine) {
+			e.backfill.endByLimit = func(l *Lease) work.Time { return e.backfill.limitOrAnHour(l).Add(24 * time.Hour) }
+		})},
+		{"a task that backfilled by its limit or its earlier runs is preempted", "restarted unasked", after(func(e *Engine, f Placed) {
+			e.tasks[f.Task].Backfill = Backfill{For: f.Backfill.For}
+		})},
+		{"silence is consent to borrow a parked task's GPU", "restarted unasked", onStart(func(e *Engine) {
+			e.pools.all[0].RequeueByDefault = true
+			e.backfill.termsFor = e.backfill.termsByLimit
+		})},
+	} {
+		var err error
+		for seed := uint64(0); seed < 100 && err == nil; seed++ {
+			_, err = playFullPool(seed, bug.plant)
+		}
+		if err == nil || !strings.Contains(err.Error(), bug.want) {
+			t.Errorf("%s: got %v, want an error with %q", bug.name, err, bug.want)
+		}
+	}
+}
