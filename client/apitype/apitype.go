@@ -54,6 +54,7 @@ type TaskSpec struct {
 	Max        string            `json:"max,omitempty" format:"share" maxLength:"32" doc:"Maximum GPUs per member, a count or a fraction; default: the request" example:"8"`
 	NoShare    bool              `json:"no_share,omitempty" doc:"Never share its GPUs or shrink it for other tasks"`
 	NoPreempt  bool              `json:"no_preempt,omitempty" doc:"Make it non-preemptible; it then runs only within its guaranteed quota, or on GPUs guaranteed to no one"`
+	Requeue    *bool             `json:"requeue,omitempty" doc:"true: it may borrow idle GPUs that are kept for others, and is requeued when they are needed. false: never; default: true if it checkpoints or the pool says so"`
 	Labels     map[string]string `json:"labels,omitempty" maxProperties:"32" doc:"Free-form labels, matched by idle exemptions"`
 	Stdin      bool              `json:"stdin,omitempty" doc:"Read standard input from attach (in a gang, the first member does). Such a task is not restarted once it has run"`
 	Split      bool              `json:"split_output,omitempty" doc:"Separate standard error from standard output in attach. Their relative order is then not guaranteed"`
@@ -218,13 +219,14 @@ type Task struct {
 	RerunOf    uint64 `json:"rerun_of,omitempty" doc:"The ended task of which this is a rerun"`
 	RerunAs    uint64 `json:"rerun_as,omitempty" doc:"The task that reruns this one"`
 
-	User       string  `json:"user,omitempty" doc:"Unix user that it runs as; absent if the server's configuration decides"`
-	Dir        string  `json:"dir,omitempty" doc:"Working directory, if the submission named one"`
-	GPUs       float64 `json:"gpus,omitempty" doc:"GPUs requested per member; absent for none, and for a request by MIG profile or memory"`
-	RunSeconds float64 `json:"run_seconds,omitempty" doc:"Run time over all attempts"`
-	Restarts   int     `json:"restarts,omitempty" doc:"Restarts after a preemption, a requeue, a retry, the time limit, a drain or the loss of its host"`
-	Position   int     `json:"position,omitempty" doc:"Position in its pool's queue, from 1; in lists only, and absent while it is held or waits for dependencies or its start time"`
-	Redacted   bool    `json:"redacted,omitempty" doc:"Another tenant's task, of which only the owner, size, state, times and hosts are shown"`
+	User          string  `json:"user,omitempty" doc:"Unix user that it runs as; absent if the server's configuration decides"`
+	Dir           string  `json:"dir,omitempty" doc:"Working directory, if the submission named one"`
+	GPUs          float64 `json:"gpus,omitempty" doc:"GPUs requested per member; absent for none, and for a request by MIG profile or memory"`
+	RunSeconds    float64 `json:"run_seconds,omitempty" doc:"Run time over all attempts"`
+	Restarts      int     `json:"restarts,omitempty" doc:"Restarts after a preemption, a requeue, a retry, the time limit, a drain or the loss of its host"`
+	RestartReason *Reason `json:"restart_reason,omitempty" doc:"Why it was last stopped in order to run again"`
+	Position      int     `json:"position,omitempty" doc:"Position in its pool's queue, from 1; in lists only, and absent while it is held or waits for dependencies or its start time"`
+	Redacted      bool    `json:"redacted,omitempty" doc:"Another tenant's task, of which only the owner, size, state, times and hosts are shown"`
 
 	Consumed *Consumed `json:"consumed,omitempty" doc:"CPU time, memory and GPU utilisation; absent if nothing was measured"`
 
@@ -264,6 +266,7 @@ type Task struct {
 	MaxGPUs   float64           `json:"max_gpus,omitempty" doc:"Maximum GPUs per member; absent if equal to the request"`
 	NoShare   bool              `json:"no_share,omitempty"`
 	NoPreempt bool              `json:"no_preempt,omitempty"`
+	Requeue   *bool             `json:"requeue,omitempty" doc:"Whether its user agreed that it is requeued to return borrowed GPUs; absent if they did not say"`
 	Labels    map[string]string `json:"labels,omitempty"`
 	Usage     *Judged           `json:"usage,omitempty" doc:"Classification of its GPU utilisation; absent if unknown"`
 	Resized   string            `json:"resized,omitempty" doc:"Current request per member, if it differs from the submitted one" example:"4 whole GPUs"`

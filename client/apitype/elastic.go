@@ -78,6 +78,7 @@ func (s TaskSpec) parseElastic(maximum string) (out work.Elastic, err error) {
 		Signal:    s.Signal,
 		NoShare:   s.NoShare,
 		NoPreempt: s.NoPreempt,
+		Requeue:   s.Requeue,
 		Labels:    maps.Clone(s.Labels),
 	}
 	if out.MinMilli, err = parseMilli("min", s.Min); err != nil {

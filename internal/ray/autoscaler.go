@@ -208,8 +208,9 @@ func (a *autoscaler) submit(ctx context.Context, shape workerShape) error {
 	spec.Grace = a.Grace.String()
 	spec.SignalTo = "leader" // Signal only the task's first process, not Ray's.
 	spec.TTL = "24h"
-	spec.OnIdle = "yield"  // Preempt it if it is idle while other tasks are queued.
-	if shape.members > 1 { // It is a gang of several nodes.
+	spec.Requeue = new(true) // Ray drains a worker that is preempted, and runs its tasks again.
+	spec.OnIdle = "yield"    // Preempt it if it is idle while other tasks are queued.
+	if shape.members > 1 {   // It is a gang of several nodes.
 		spec.OnIdle = "keep"
 	}
 	if spec.Image != "" {

@@ -3,9 +3,11 @@ package task
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -32,6 +34,15 @@ func (s *specFlags) registerElastic(c *cobra.Command) {
 	f.StringVar(&s.spec.Max, "max", "", "maximum GPUs per member (default: --gpus)")
 	f.BoolVar(&s.spec.NoShare, "no-share", false, "never share its GPUs or shrink it for other tasks")
 	f.BoolVar(&s.spec.NoPreempt, "no-preempt", false, "make it non-preemptible; it then cannot borrow GPUs that are guaranteed to others")
+	f.BoolFunc("requeue", "agree to be requeued: it may then borrow idle GPUs that are kept for others, and restarts when they are needed "+
+		"(default: only if it checkpoints, or the pool says so)", func(value string) error {
+		agreed, err := strconv.ParseBool(value)
+		if err != nil {
+			return errors.New("expected true or false")
+		}
+		s.spec.Requeue = &agreed
+		return nil
+	})
 	cmdenv.RegisterLabels(c, &s.labels)
 	cmdenv.CompleteFlagValues(c, "on-idle", "keep", "share", "park", "yield", "stop")
 	cmdenv.CompleteFlagValues(c, "on-resize", "restart")
@@ -94,6 +105,9 @@ func writeElasticFields(line func(name, value string), t apitype.Task) {
 	}
 	if t.NoPreempt {
 		line("preempt", "never")
+	}
+	if t.Requeue != nil {
+		line("requeue", map[bool]string{true: "agreed", false: "declined"}[*t.Requeue])
 	}
 	line("labels", format.List(slices.Sorted(maps.Keys(t.Labels)), ", ", func(k string) string { return k + "=" + t.Labels[k] }))
 }

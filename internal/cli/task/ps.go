@@ -166,6 +166,9 @@ func WriteTable(env *cmdenv.Env, w io.Writer, tasks []apitype.Task, wide, all bo
 		if width == 0 && len(t.Members) == 0 {
 			where = format.Truncate(where, format.ReasonWidth)
 		}
+		if restarts := describeRestarts(t); restarts != "" && t.State != string(work.Queued) && len(sweeps[t.Array]) <= 1 {
+			where = strings.TrimSpace(where + " (restarted " + restarts + ")") // A queued task's reason says that already.
+		}
 		row := []string{sweeps.Ref(t), owner(t), "", t.Request, sweeps.State(t), format.Ago(t.Submitted), format.StartTime(t, now), where}
 		if terminal {
 			row = slices.Insert(row, runTimeColumn, timeLeft(t, now))
@@ -190,6 +193,15 @@ func foldSweeps(env *cmdenv.Env, tasks []apitype.Task, wide bool) ([]apitype.Tas
 		return tasks, nil
 	}
 	return format.FoldSweeps(tasks)
+}
+
+// describeRestarts says how often a task was restarted, and why the last time. It is empty if it never was.
+func describeRestarts(t apitype.Task) string {
+	if t.RestartReason == nil {
+		return ""
+	}
+	cause, _, _ := strings.Cut(format.Reason(*t.RestartReason), "; it is requeued")
+	return format.Times(max(t.Restarts, 1)) + ": " + cause // Restarts does not count resizes and moves.
 }
 
 // timeLeft is the time until a running task's time limit, or empty.
@@ -226,6 +238,9 @@ func (a *app) logsCmd() *cobra.Command {
   gpupool logs -n 20 17            the last 20 lines
   gpupool logs --attempt 1 17      the first attempt, before it was requeued`,
 		RunE: a.OnTask(func(ctx context.Context, api *client.Client, id uint64) error {
+			if q.Attempt == 0 {
+				a.mentionRestart(ctx, api, id)
+			}
 			if q.Follow && q.Attempt == 0 {
 				return a.followLogs(ctx, api, id, q)
 			}
@@ -238,6 +253,14 @@ func (a *app) logsCmd() *cobra.Command {
 	f.IntVarP(&q.Member, "member", "m", 0, "index of the gang member")
 	f.Uint32Var(&q.Attempt, "attempt", 0, "attempt number, starting at 1 (default: the latest)")
 	return c
+}
+
+// mentionRestart tells the reader of a log that earlier attempts have logs of their own, and why. Standard output stays
+// the task's.
+func (a *app) mentionRestart(ctx context.Context, api *client.Client, id uint64) {
+	if t, err := api.Task(ctx, id); err == nil && t.RestartReason != nil {
+		a.PrintErrf("task %d was restarted %s; gpupool logs --attempt 1 %[1]d shows its first attempt\n", id, describeRestarts(t))
+	}
 }
 
 // followLogs streams the output of a task until it ends, across outages of the server.

@@ -61,7 +61,7 @@ func (s *specFlags) register(c *cobra.Command) {
 	wrapTimeLimitFlag(c, false /* changes */)
 	f.IntVar(&s.spec.Retries, "retries", 0, "restart it up to this many times if it fails")
 	f.StringVar(&s.spec.Estimate, "estimate", "", "expected run time, such as 2h; helps it to be backfilled")
-	f.StringVar(&s.spec.Checkpoint, "checkpoint-every", "", "how often it checkpoints, such as 15m; used to choose preemption victims")
+	f.StringVar(&s.spec.Checkpoint, "checkpoint-every", "", "how often it checkpoints, such as 15m; implies --requeue, and helps to choose preemption victims")
 	f.StringVar(&s.spec.Deadline, "deadline", "", "time by which it should finish: 8h from now, \"2026-12-03 08:00\" or RFC 3339")
 	f.StringSliceVar(&s.after, "after", nil, "start after these tasks succeed, such as 12,prepare")
 	f.StringSliceVar(&s.afterAny, "after-any", nil, "start after these tasks end, in any state")
@@ -264,7 +264,7 @@ Flags before the command are gpupool's; those after it are passed to the command
 		cmdenv.FlagGroups: `Resources: gpu-memory isolation no-share members
 Scheduling: tenant class estimate begin deadline ttl hold array
 Dependencies: after after-any after-failure after-each
-Preemption and failure: no-preempt grace signal checkpoint-every retries timeout-requeues limit-per-attempt
+Preemption and failure: requeue no-preempt grace signal checkpoint-every retries timeout-requeues limit-per-attempt
 Output and notification: output-file error-file append-output on-end webhook
 Idle and elastic tasks: on-idle min max on-resize resize-signal
 Environment: dir upload env-file secret network interactive tty

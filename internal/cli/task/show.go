@@ -79,6 +79,7 @@ func writeTaskDetail(w io.Writer, x apitype.Explanation) {
 	writeContainerFields(line, t)
 	writeSchedulingFields(line, t)
 	writeElasticFields(line, t)
+	line("restarted", describeRestarts(t))
 	if t.Drained > 0 { // This counts the attempts that ended because a GPU was drained or failed.
 		line("drained", format.Times(t.Drained))
 	}

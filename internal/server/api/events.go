@@ -163,6 +163,7 @@ func redactFact(f engine.Fact, c caller) engine.Fact {
 	switch f := f.(type) {
 	case engine.ReservationSet:
 		f.ReclaimVictims, f.OtherVictims = nil, nil
+		f.Before = 0
 		return f
 	case engine.Suspending:
 		f.Preemptor = 0

@@ -80,8 +80,9 @@ type Pool struct {
 	LendGPUs         float64     `yaml:"lend_gpus,omitempty" range:"0..1000000" doc:"Most GPUs lent to other pools. 0: all that are idle and not in reserve_gpus."`
 	TimeLimits       []TimeLimit `yaml:"time_limits,omitempty" doc:"Limits on run time and idle time, which tasks cannot override. Each comes from the first match that sets it."`
 
-	Trust       bool    `yaml:"trust,omitempty" doc:"Its tenants trust each other: their light tasks may be time-sliced on a GPU without MIG, with no memory isolation."`
-	ReserveGPUs float64 `yaml:"reserve_gpus,omitempty" range:"0..1000000" doc:"GPUs that training leaves free, so that inference and interactive tasks start at once."`
+	Trust            bool    `yaml:"trust,omitempty" doc:"Its tenants trust each other: their light tasks may be time-sliced on a GPU without MIG, with no memory isolation."`
+	RequeueByDefault bool    `yaml:"requeue_by_default,omitempty" doc:"Its tasks count as submitted with --requeue unless they decline. They then borrow idle GPUs that are kept for others, and restart when those are needed."`
+	ReserveGPUs      float64 `yaml:"reserve_gpus,omitempty" range:"0..1000000" doc:"GPUs that training leaves free, so that inference and interactive tasks start at once."`
 }
 
 // TimeLimit limits the run time and idle time of matching tasks. They are warned ten minutes ahead, or a quarter

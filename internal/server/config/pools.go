@@ -35,6 +35,7 @@ func (c Config) workPool(p Pool) work.Pool {
 		BorrowFrom:             p.BorrowFrom,
 		CrossTenantTimeSlicing: p.Trust,
 		LatencyReserveGPUs:     p.ReserveGPUs,
+		RequeueByDefault:       p.RequeueByDefault,
 		LendGPUs:               p.LendGPUs,
 		MinRuntime:             time.Duration(q.MinRuntime),
 		PreemptPerHour:         q.PreemptionsPerHour,

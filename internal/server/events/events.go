@@ -102,7 +102,13 @@ func describeReservation(f engine.ReservationSet) string {
 	if len(f.Parts) == 0 {
 		return "its reservation is released"
 	}
+	if !slices.ContainsFunc(f.Parts, func(p work.Part) bool { return len(p.Slices) > 0 }) {
+		return "another task has a right to its reserved GPUs; it is next after that task"
+	}
 	text := formatParts(f.Parts) + " reserved for it"
+	if f.Renewed {
+		text = formatParts(f.Parts) + " still reserved for it"
+	}
 	if f.At > 0 && f.At < math.MaxInt64 && !f.Uncertain { // Show the time only if it is known, finite and not a guess.
 		text += ", free about " + formatMinute(f.At)
 	}
@@ -120,8 +126,11 @@ func describeLease(f engine.Fact) string {
 		if f.ResumedFromEpoch != 0 {
 			return "resumes on " + formatParts(f.Parts)
 		}
+		if f.Backfill.Stays {
+			return "backfilled on " + formatParts(f.Parts)
+		}
 		if f.Backfill.For != 0 {
-			return "backfilled on " + formatParts(f.Parts) + "; it may be preempted if it still runs at " + formatMinute(f.Backfill.Until)
+			return "backfilled on " + formatParts(f.Parts) + "; it may be preempted from " + formatMinute(f.Backfill.Until)
 		}
 		return "placed on " + formatParts(f.Parts)
 	case engine.SlicesCreated:

@@ -227,7 +227,9 @@ func (tt *taskTrace) annotate(at work.Time, fact engine.Fact) {
 	case engine.Checkpointed:
 		tt.addEvent(at, "checkpoint")
 	case engine.ReservationSet:
-		tt.addEvent(at, "reserved", intAttr("gpupool.parts", int64(len(f.Parts))), intAttr("gpupool.victims", int64(len(f.ReclaimVictims))))
+		if !f.Renewed {
+			tt.addEvent(at, "reserved", intAttr("gpupool.parts", int64(len(f.Parts))), intAttr("gpupool.victims", int64(len(f.ReclaimVictims))))
+		}
 	case engine.UtilisationClassified:
 		tt.addEvent(at, "use", stringAttr("gpupool.use", string(f.Utilisation.Kind)))
 	case engine.SizeSet:

@@ -190,6 +190,9 @@ func (st *State) addSchedule(out *apitype.Task, t *engine.Task) {
 	out.TimeoutRequeues = s.TimeoutRequeues
 	out.TimedOut = t.TimeoutRequeueCount
 	out.Restarts = t.PreemptionCount + t.RetryCount + t.TimeoutRequeueCount + t.DrainedAttempts + t.InterruptedAttempts
+	if t.RestartReason.Code != "" {
+		out.RestartReason = new(reasonToAPI(t.RestartReason))
+	}
 	out.Consumed = consumedToAPI(t.Consumed())
 	out.RunSeconds = t.RunTime(st.wallClock()).Round(time.Millisecond).Seconds()
 	out.OutputFile = s.OutputFile
@@ -287,6 +290,9 @@ func (st *State) addElastic(out *apitype.Task, t *engine.Task) {
 	out.Signal = policy.Signal
 	out.NoShare = policy.NoShare
 	out.NoPreempt = policy.NoPreempt
+	if agreed, said := t.Spec.RequeueChoice(); said {
+		out.Requeue = &agreed
+	}
 	out.Labels = maps.Clone(policy.Labels)
 	out.MinGPUs = fromMilli(int64(policy.MinMilli))
 	out.MaxGPUs = fromMilli(int64(policy.MaxMilli))

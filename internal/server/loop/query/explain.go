@@ -124,7 +124,7 @@ func (st *State) addQueueDetails(out *apitype.Explanation, explained engine.Expl
 	}
 	setExpectedStart(&out.Task, explained.Start)
 	out.Sooner = slices.Clone(explained.Suggestions) // suggestions for starting sooner
-	if r := explained.Task.Reservation(); r != nil {
+	if r := explained.Task.Reservation(); explained.Task.GathersGPUs() {
 		out.Reservation = &apitype.Reservation{
 			At:       knownTime(r.ExpectedAt(st.Now())),
 			GPUs:     []int{},

@@ -100,7 +100,7 @@ func (st *State) taskList(tasks []*engine.Task) []apitype.Task {
 			out[i].Position = positions[pool][t.ID]
 			if why := st.WhyBlocked(t); why.Code != "" {
 				out[i].Reason = reasonToAPI(why)
-			} else if t.Reservation() != nil {
+			} else if t.GathersGPUs() {
 				out[i].Reason = apitype.Reason{Code: string(work.WaitOwnReservation), Message: "GPUs are reserved for it as they become free"}
 			} else if t.Reason.Msg == "" {
 				out[i].Reason = apitype.Reason{Code: string(work.WaitTurn), Message: "queued; show the task to see why"}

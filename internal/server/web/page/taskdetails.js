@@ -59,6 +59,7 @@ export function detailsCard({ task, detail = [] }, self) {
     ['Ended', task.ended && clock(task.ended)],
     ['Exit', task.exit && exitText(task.exit)],
     ['Restarts', task.restarts],
+    ['Last restart', task.restart_reason?.message],
     ['Checkpoints', task.checkpoint_every && `every ${task.checkpoint_every}`],
     ['When idle', task.on_idle],
     ['After', taskLinks(task.after)],

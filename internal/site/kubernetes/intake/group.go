@@ -103,7 +103,10 @@ func groupName(w workload.Workload, p *corev1.Pod) string {
 	var policy strings.Builder
 	for i := range templates {
 		policy.WriteString(templates[i].Spec.PriorityClassName)
-		for _, key := range []string{podinfo.AnnotationPool, podinfo.AnnotationPriority, podinfo.AnnotationClass, podinfo.AnnotationOnIdle, podinfo.AnnotationPreemptible} {
+		for _, key := range []string{
+			podinfo.AnnotationPool, podinfo.AnnotationPriority, podinfo.AnnotationClass, podinfo.AnnotationOnIdle,
+			podinfo.AnnotationPreemptible, podinfo.AnnotationRequeue,
+		} {
 			if value := templates[i].Annotations[key]; value != "" {
 				policy.WriteString(key + "=" + value)
 			}

@@ -64,6 +64,13 @@ func (in *Intake) taskSpecFor(name string, w workload.Workload, size int, pods .
 	s.SubPriority = podinfo.PriorityOf(p) // It orders the tasks that have the same s.Priority.
 	s.Preempts = in.Nodes.RecordPriorityAndChoosePreemption(p)
 	s.NoPreempt = !w.RecreatesPods() || annotation(podinfo.AnnotationPreemptible) == "false"
+	switch value := annotation(podinfo.AnnotationRequeue); value {
+	case "":
+	case "true", "false":
+		s.Requeue = new(value == "true" && !s.NoPreempt) // Nothing would replace an evicted pod that has no controller.
+	default:
+		return s, work.Invalidf(`the annotation %s is %q: expected "true" or "false"`, podinfo.AnnotationRequeue, value)
+	}
 	if seconds := p.Spec.TerminationGracePeriodSeconds; seconds != nil {
 		s.Grace = min(time.Duration(*seconds)*time.Second, maxGracePeriod)
 	}

@@ -4,6 +4,8 @@ package podinfo
 
 import (
 	corev1 "k8s.io/api/core/v1"
+
+	"github.com/gpupool/gpupool/internal/core/work"
 )
 
 // Annotations that users set on GPU pods.
@@ -14,6 +16,7 @@ const (
 	AnnotationClass       = "gpupool.dev/class"    // training, inference or interactive
 	AnnotationOnIdle      = "gpupool.dev/on-idle"  // keep, yield or stop
 	AnnotationPreemptible = "gpupool.dev/yields"   // "false": the pod is never preempted, and so never borrows quota
+	AnnotationRequeue     = work.RequeueAnnotation // "true": the pod may borrow idle GPUs that are kept for others
 )
 
 // Labels and annotations that gpupool sets.
