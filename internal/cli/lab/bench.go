@@ -166,7 +166,7 @@ func requirePositive(flags map[string]int) error {
 func (a *app) benchQueueCmd() *cobra.Command {
 	var o bench.QueueOptions
 	c := &cobra.Command{
-		Use:   "queue --trace PATH",
+		Use:   "queue [--trace PATH]",
 		Short: "Measure queue wait under gpupool's policy and five others",
 		Args:  cobra.NoArgs,
 		Long: `Replays real traces through the production engine, on fake hardware in virtual time, under six
@@ -181,12 +181,16 @@ PATH is a trace as for gpupool lab simulate, or a directory with several: itp, p
 itp+openb is replayed too). The table shows which targets gpupool met and which it missed. Misses do
 not affect the exit code.
 
+Without --trace, it simulates 32 months of five labs on one server, under gpupool's rule and under
+Slurm's backfill. Each --seed has months of its own.
+
 Not measured: a journal on disk, the API, real processes and real GPUs.`,
-		Example: `  gpupool lab bench queue --trace testdata/traces/itp --demand 0.85
+		Example: `  gpupool lab bench queue
+  gpupool lab bench queue --trace testdata/traces/itp --demand 0.85
   gpupool lab bench queue --trace $TRACES --report queue.html`,
-		PreRunE: func(*cobra.Command, []string) error {
-			if o.Trace == "" {
-				return cmdenv.Usagef("no trace: give --trace PATH, for example --trace testdata/traces/itp")
+		PreRunE: func(c *cobra.Command, _ []string) error {
+			if o.Trace == "" && c.Flags().Changed("demand") {
+				return cmdenv.Usagef("no trace for --demand: give --trace PATH, for example --trace testdata/traces/itp")
 			}
 			if len(o.Demands) == 0 {
 				return cmdenv.Usagef("--demand is empty: expected shares of the cluster's GPUs, such as 0.7,0.85")
@@ -198,7 +202,7 @@ Not measured: a journal on disk, the API, real processes and real GPUs.`,
 	f := c.Flags()
 	f.StringVar(&o.Trace, "trace", "", "a trace, or a directory of traces")
 	f.Float64SliceVar(&o.Demands, "demand", bench.DefaultDemands(), "offered loads, as fractions of the cluster's GPUs")
-	f.Uint64Var(&o.Seed, "seed", 1, "random seed, for the request shapes of itp+openb")
+	f.Uint64Var(&o.Seed, "seed", 1, "random seed, for the labs' months and the request shapes of itp+openb")
 	_ = c.MarkFlagDirname("trace")
 	return c
 }

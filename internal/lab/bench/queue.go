@@ -23,9 +23,9 @@ import (
 // itp and philly are public cluster traces from Microsoft, and openb is one from Alibaba. itp+openb is itp with the
 // requests of its one-GPU tasks drawn from openb.
 type QueueOptions struct {
-	Trace   string    // a trace, or a directory with itp, philly and openb
+	Trace   string    // a trace, or a directory with itp, philly and openb; empty = simulate labs instead
 	Demands []float64 // mean GPU demand / cluster size; empty = DefaultDemands
-	Seed    uint64    // for the task sizes of itp+openb; default 1
+	Seed    uint64    // for the task sizes of itp+openb, and the labs' months; default 1
 
 	// Progress, if not nil, receives the numbers of finished and total tasks over all runs.
 	Progress func(done, total int)
@@ -85,13 +85,14 @@ func queuePolicies() []queuePolicy {
 
 // QueueResult compares queueing policies on the same traces. It is deterministic except for wall times.
 type QueueResult struct {
-	Experiment string     `json:"experiment"` // "queue"
-	Trace      string     `json:"trace"`
-	Seed       uint64     `json:"seed"`
-	Targets    []Target   `json:"targets"`
-	Runs       []QueueRun `json:"runs"`
-	WallS      float64    `json:"wall_s"`
-	Notes      []string   `json:"notes"`
+	Experiment string      `json:"experiment"` // "queue"
+	Trace      string      `json:"trace"`
+	Seed       uint64      `json:"seed"`
+	Targets    []Target    `json:"targets"`
+	Runs       []QueueRun  `json:"runs"`
+	Labs       []LabResult `json:"labs,omitempty"` // only without a trace
+	WallS      float64     `json:"wall_s"`
+	Notes      []string    `json:"notes"`
 }
 
 // QueueRun holds the results for one trace at one demand.
@@ -135,10 +136,18 @@ type QueuePolicyResult struct {
 	waits []float64 // sorted
 }
 
-// Queue replays traces under several policies, on clusters sized for each demand.
+// Queue replays traces under several policies, on clusters sized for each demand. Without a trace, it simulates labs.
 func Queue(ctx context.Context, o QueueOptions) (*QueueResult, error) {
 	began := time.Now()
 	o.Seed = cmp.Or(o.Seed, 1)
+	if o.Trace == "" {
+		labs, err := runLabs(ctx, o.Seed, labMonths, o.Progress)
+		if err != nil {
+			return nil, err
+		}
+		return &QueueResult{Experiment: "queue", Seed: o.Seed, Targets: []Target{}, Runs: []QueueRun{}, Labs: labs,
+			WallS: time.Since(began).Seconds(), Notes: labNotes()}, nil
+	}
 	if len(o.Demands) == 0 {
 		o.Demands = DefaultDemands()
 	}

@@ -21,6 +21,12 @@ import (
 //go:embed philly.json
 var phillyJSON []byte
 
+// PhillyBursts returns the bursts of that sample.
+func PhillyBursts() (bursts [][][2]int) {
+	_ = json.Unmarshal(phillyJSON, &bursts) // The file is embedded and covered by tests.
+	return bursts
+}
+
 // lab is a research group's jobs and model requests. Its time begins on a Monday at 8:00.
 type lab struct {
 	traffic *Traffic
@@ -71,8 +77,7 @@ func (l *lab) addChats(model, perDay int) {
 
 // addJobs adds bursts of six users until they would keep some GPUs busy on average. Half of the bursts checkpoint.
 func (l *lab) addJobs(meanGPUs float64, maxGPUs int) {
-	var bursts [][][2]int
-	_ = json.Unmarshal(phillyJSON, &bursts) // The file is embedded and covered by tests.
+	bursts := PhillyBursts()
 	for left := meanGPUs * float64(l.weeks) * 7 * day.Seconds(); left > 0; {
 		j := labJob{at: l.workingTime(12), user: l.rng.IntN(6), checkpoints: l.rng.IntN(2) == 0}
 		for _, x := range bursts[l.rng.IntN(len(bursts))] {

@@ -1,0 +1,193 @@
+package bench
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/gpupool/gpupool/internal/core/engine"
+	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/lab/htmlreport"
+	"github.com/gpupool/gpupool/internal/lab/scenario"
+	"github.com/gpupool/gpupool/internal/lab/serving"
+	"github.com/gpupool/gpupool/internal/lab/sim"
+	"github.com/gpupool/gpupool/internal/lab/stats"
+	"github.com/gpupool/gpupool/internal/lab/workload"
+)
+
+// A lab is six people on one server. In each month of four weeks they submit bursts of jobs from the Philly trace.
+const (
+	labUsers     = 6
+	labWeeks     = 4
+	labMonths    = 32 // One month's mean wait can be ten times another's.
+	labDay       = 24 * time.Hour
+	labPoolLimit = 48 * time.Hour
+
+	policySlurm = "slurm"
+)
+
+// queueLab is what a lab's members and admin declare.
+type queueLab struct {
+	name         string
+	load         float64
+	halfLimited  bool // half of the jobs have a time limit of 1.5 to 4 times their run time
+	hasPoolLimit bool // longer jobs are cut to fit
+	hasUrgent    bool // an admin gives one job in twenty high priority
+	notebooks    int  // members who have one open on each working day
+}
+
+func queueLabs() []queueLab {
+	return []queueLab{
+		{name: "no limits", load: 0.65},
+		{name: "half with limits", load: 0.65, halfLimited: true},
+		{name: "a pool limit of 48 h", load: 0.65, hasPoolLimit: true},
+		{name: "an admin's priorities", load: 0.65, hasUrgent: true},
+		{name: "notebooks", load: 0.35, notebooks: 3},
+	}
+}
+
+// LabResult is the sum of a lab's months under one policy. Times are in seconds, and only batch jobs count.
+type LabResult struct {
+	Lab      string  `json:"lab"`
+	Policy   string  `json:"policy"`
+	Months   int     `json:"months"`
+	Jobs     int     `json:"jobs"`
+	WaitMean float64 `json:"wait_mean_s"`
+	WaitMax  float64 `json:"wait_max_s"`
+	Busy     float64 `json:"busy"` // the fraction of GPUs that are allocated while tasks wait
+	Restarts int     `json:"restarts"`
+
+	First         int `json:"first"`          // jobs that were first in the queue for a minute or more
+	Delayed       int `json:"delayed"`        // those of them that later tasks delayed by over five minutes
+	UrgentFirst   int `json:"urgent_first"`   // the same for jobs with an admin's priority,
+	UrgentDelayed int `json:"urgent_delayed"` // but only while GPUs could be kept for them
+	UrgentUnkept  int `json:"urgent_unkept"`  // and those that were delayed behind a job that had run for 48 hours
+}
+
+// runLabs simulates each lab under Slurm's backfill and under gpupool's rule. Each seed has months of its own.
+func runLabs(ctx context.Context, seed uint64, months int, progress func(done, total int)) ([]LabResult, error) {
+	labs := queueLabs()
+	policies := []queuePolicy{{name: policySlurm, rules: engine.Rules{Backfill: engine.BackfillByLimits}}, {name: policyGpupool}}
+	all, err := scenario.Run(ctx, len(labs)*len(policies)*months, progress, func(ctx context.Context, i int) (*labMonth, error) {
+		row := i / months
+		return labs[row/len(policies)].run(ctx, (seed-1)*labMonths+uint64(i%months)+1, policies[row%len(policies)].rules)
+	})
+	if err != nil {
+		return nil, err
+	}
+	var out []LabResult
+	for row := range len(labs) * len(policies) {
+		r := sumMonths(all[row*months : (row+1)*months])
+		r.Lab = labs[row/len(policies)].name
+		r.Policy = policies[row%len(policies)].name
+		out = append(out, r)
+	}
+	return out, nil
+}
+
+func (l queueLab) run(ctx context.Context, seed uint64, rules engine.Rules) (*labMonth, error) {
+	hosts, err := sim.ParseHosts("1x" + queueHostType)
+	if err != nil {
+		return nil, err
+	}
+	pool := work.Pool{Name: "lab", Elastic: sim.ParkAfter(15 * time.Minute), HighPriority: work.HighPriorityRule{Restricted: l.hasUrgent}}
+	if l.hasPoolLimit {
+		pool.TimeLimits = []work.TimeLimit{{MaxRun: labPoolLimit}}
+	}
+	trace, month := l.draw(seed), newLabMonth(pool.Name)
+	for user := range labUsers {
+		pool.HighPriority.Tenants = append(pool.HighPriority.Tenants, fmt.Sprint("user", user)) // They ask only if the admin agrees.
+	}
+	declare := func(i int, s *work.Spec) {
+		rng := stats.NewRand(seed, uint64(1000+i))
+		isLimited := rng.IntN(2) == 0
+		if factor := 1.5 + 2.5*rng.Float64(); l.halfLimited && isLimited {
+			s.MaxRuntime = max(time.Duration(factor*float64(trace.Tasks[i].Duration)), time.Minute)
+		}
+		if l.hasUrgent && rng.IntN(20) == 0 {
+			s.Priority = work.High
+		}
+	}
+	setup := sim.Setup{Trace: trace, Hosts: hosts, Pools: []work.Pool{pool}, Rules: rules, Declare: declare, Observe: month.observe}
+	out, err := sim.Run(ctx, setup, work.Dynamic)
+	if err == nil && out.Finished != len(trace.Tasks) {
+		err = fmt.Errorf("lab %q, month %d: %d of %d tasks finished, so its waits cannot be compared", l.name, seed, out.Finished, len(trace.Tasks))
+	}
+	return month, err
+}
+
+// draw generates a month. Its time begins on a Monday at 8:00, and bursts come between 9:00 and 21:00 on working days.
+func (l queueLab) draw(seed uint64) *workload.Trace {
+	rng, trace := stats.NewRand(seed, 77), &workload.Trace{Name: "lab"}
+	newTask := func(user int, at, runs time.Duration, gpus int) workload.Task {
+		return workload.Task{Tenant: fmt.Sprint("user", user), Priority: "normal", Submit: at, Duration: runs, GPUs: gpus, Utilisation: -1}
+	}
+	bursts := serving.PhillyBursts()
+	for left := l.load * queueHostGPUs * (labWeeks * 7 * labDay).Seconds(); left > 0; {
+		at := time.Duration(7*rng.IntN(labWeeks)+rng.IntN(5))*labDay + time.Hour + work.Seconds(3600*12*rng.Float64())
+		user := rng.IntN(labUsers)
+		for _, job := range bursts[rng.IntN(len(bursts))] {
+			runs, gpus := time.Duration(job[0])*time.Second, job[1]
+			if l.hasPoolLimit {
+				runs = min(runs, labPoolLimit-time.Minute)
+			}
+			trace.Tasks = append(trace.Tasks, newTask(user, at, runs, gpus))
+			left -= runs.Seconds() * float64(gpus)
+		}
+	}
+
+	between := func(low, high time.Duration) time.Duration {
+		return low + time.Duration(rng.Float64()*float64(high-low))
+	}
+	for day := range 5 * labWeeks {
+		for user := range l.notebooks {
+			t := newTask(user, time.Duration(day/5*7+day%5)*labDay+between(time.Hour, 3*time.Hour), 9*time.Hour, 1)
+			t.Class = string(work.Interactive)
+			t.UsedMiB = 10 << 10
+			for at := t.Submit + time.Minute; at < t.Submit+t.Duration-time.Minute; at += between(time.Minute, 5*time.Minute) {
+				t.Requests = append(t.Requests, workload.Request{At: at, Duration: 20 * time.Second})
+				if rng.IntN(10) == 0 { // Its owner takes a break.
+					at += between(20*time.Minute, 3*time.Hour)
+				}
+			}
+			trace.Tasks = append(trace.Tasks, t)
+		}
+	}
+	slices.SortStableFunc(trace.Tasks, func(a, b workload.Task) int { return cmp.Compare(a.Submit, b.Submit) })
+	return trace
+}
+
+func labsSection(results []LabResult) htmlreport.Section {
+	s := htmlreport.Section{Title: fmt.Sprintf("%d months of a lab: %d people on one server of %s", results[0].Months, labUsers, queueHostType)}
+	for _, r := range results {
+		s.AddRow(
+			htmlreport.Col("lab", "%s", r.Lab),
+			htmlreport.Col("rule", "%s", r.Policy),
+			htmlreport.Col("mean wait", "%.1f h", r.WaitMean/3600),
+			htmlreport.Col("longest", "%.0f h", r.WaitMax/3600),
+			htmlreport.Col("first delayed", "%s", orDash(ratio(float64(r.Delayed), float64(r.First)), htmlreport.Percent)),
+			htmlreport.Col("busy", "%s", htmlreport.Percent(r.Busy)),
+			htmlreport.Col("restarts", "%d", r.Restarts),
+		)
+		if r.UrgentFirst > 0 {
+			s.Conclusions = append(s.Conclusions, fmt.Sprintf(
+				"%s: of %d first jobs with an admin's priority, later tasks delayed %d; %d more were passed behind a job that had run for 48 h",
+				r.Policy, r.UrgentFirst, r.UrgentDelayed, r.UrgentUnkept))
+		}
+	}
+	return s
+}
+
+func labNotes() []string {
+	return []string{
+		"jobs come in bursts from Microsoft's Philly trace, on working days, at 65 % load (35 % beside notebooks); none checkpoints or agrees to be requeued",
+		"half with limits: 1.5 to 4 times the run time; an admin's priorities: one job in twenty; " +
+			"notebooks: three on each working day, parked after 15 idle minutes",
+		"first delayed: of the jobs that were first in the queue, those that would have started over five minutes sooner " +
+			"if no task had started since; that includes tasks which arrived and went ahead by fair share",
+		"busy: the share of GPUs that are allocated while tasks wait",
+		policySlurm + ": gpupool's queue order with Slurm's backfill, which plans from time limits alone",
+	}
+}
