@@ -18,7 +18,7 @@ func (t *Task) agreedToRequeue() bool {
 	if agreed, said := t.Spec.RequeueChoice(); said {
 		return agreed
 	}
-	// A task that reads its client's input cannot run again, so a default would end it.
+	// A restart can lose what a task has read from its client, such as a shell's session, so no default covers that.
 	byDefault := t.pool.RequeueByDefault && !t.Spec.ReadsClientInput() && !t.IsModelWorker()
 	return byDefault || t.Spec.CheckpointInterval > 0 || t.restartsToResize() || t.Spec.Revocable
 }

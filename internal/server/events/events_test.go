@@ -157,7 +157,7 @@ func TestText(t *testing.T) {
 func TestBackfillText(t *testing.T) {
 	f := engine.Placed{Parts: parts}
 	f.Backfill.For, f.Backfill.Until = 9, soon
-	if got := Text(f); got != "backfilled on GPU 3; it may be preempted if it still runs at 2026-12-03 10:30Z" {
+	if got := Text(f); got != "backfilled on GPU 3; it may be preempted from 2026-12-03 10:30Z" {
 		t.Errorf("got %q", got)
 	}
 }
