@@ -19,8 +19,9 @@ type Prepared struct {
 
 	// If one of these no longer holds, the model is prepared again while it keeps serving.
 	Template string `json:"template,omitempty"`
-	GPUMiB   int64  `json:"gpu_mib,omitempty"` // 0 if the pool had no GPUs
-	Expired  bool   `json:"expired,omitempty"` // its files may have changed
+	GPUMiB   int64  `json:"gpu_mib,omitempty"`   // 0 if the pool had no GPUs
+	HostGPUs int    `json:"host_gpus,omitempty"` // the working GPUs of the largest host; 0 if unknown
+	Expired  bool   `json:"expired,omitempty"`   // its files may have changed
 
 	Spec   apitype.ModelSpec `json:"spec"`             // has the chosenFields, and the source
 	Commit string            `json:"commit,omitempty"` // on the hub

@@ -127,7 +127,18 @@ func (pr *preparer) needsPreparation(def *catalog.Model, m *resolvedModel) bool 
 	}
 	p := def.Prepared
 	return !def.IsPrepared() || p.Expired || p.Template != pr.templateDigest() ||
-		def.Source != "" && p.GPUMiB == 0 && pr.pool.largestGPUMiB(def) > 0
+		def.Source != "" && pr.isSizedForOtherGPUs(def, m.Class.Pool)
+}
+
+// isSizedForOtherGPUs reports whether a source's command was chosen for GPUs that its pool no longer has. The nodes of a
+// cluster come and go, so there only the first GPU counts.
+func (pr *preparer) isSizedForOtherGPUs(def *catalog.Model, pool string) bool {
+	p := def.Prepared
+	if pr.Remote && p.GPUMiB != 0 {
+		return false
+	}
+	mib := pr.pool.largestGPUMiB(def)
+	return mib > 0 && (mib != p.GPUMiB || p.HostGPUs != 0 && p.HostGPUs != pr.Loop.WorkingHostGPUs(pool))
 }
 
 func (pr *preparer) inPod(def *catalog.Model) bool {
@@ -204,6 +215,9 @@ func (pr *preparer) prepare(ctx context.Context, def catalog.Model, progress fun
 		return p, err
 	}
 	job, hosts := pr.jobFor(def, m.Class.Pool, p.GPUMiB)
+	if p.HostGPUs = pr.Loop.WorkingHostGPUs(m.Class.Pool); p.HostGPUs > 0 && !pr.Remote {
+		job.HostGPUs = min(job.HostGPUs, p.HostGPUs)
+	}
 	q := inspect.Request{Dir: def.Dir, Env: slices.Concat(def.Env, secrets), Source: m.options.Source, Revision: m.options.Revision, Progress: progress}
 	if def.Source != "" {
 		q.Job = &job

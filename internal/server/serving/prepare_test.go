@@ -11,6 +11,7 @@ import (
 
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/models/catalog"
 	"github.com/gpupool/gpupool/internal/models/hub/hubtest"
 	"github.com/gpupool/gpupool/internal/models/inspect"
 	"github.com/gpupool/gpupool/internal/models/modelfile/modelfiletest"
@@ -106,5 +107,26 @@ func TestPreparation(t *testing.T) {
 	}
 	if m := set("command", apitype.ModelSpec{Command: []string{"vllm", "serve", dir, "--port", "$PORT"}}); m.Source != "" || m.files.Path != dir {
 		t.Errorf("with a command of its own, its source is %q and its files are %+v", m.Source, m.files)
+	}
+}
+
+func TestSourceIsPreparedAgainForOtherGPUs(t *testing.T) {
+	o := host(t)
+	o.DefaultPool = "main"
+	pr, def := New(o).preparer, &catalog.Model{}
+	mib := pr.pool.largestGPUMiB(def)
+	for _, c := range []struct {
+		sizedFor catalog.Prepared
+		want     bool
+	}{
+		{catalog.Prepared{GPUMiB: mib, HostGPUs: 1}, false},
+		{catalog.Prepared{GPUMiB: mib}, false}, // Release 0.8.0 stored no count.
+		{catalog.Prepared{GPUMiB: 2 * mib, HostGPUs: 1}, true},
+		{catalog.Prepared{GPUMiB: mib, HostGPUs: 2}, true},
+	} {
+		def.Prepared = &c.sizedFor
+		if got := pr.isSizedForOtherGPUs(def, "main"); got != c.want {
+			t.Errorf("sized for %d GPUs of %d MiB: got %t", c.sizedFor.HostGPUs, c.sizedFor.GPUMiB, got)
+		}
 	}
 }

@@ -29,3 +29,16 @@ func (r Reader) WorkingModels(pool string, request work.Request) []gpu.Model {
 	}
 	return all
 }
+
+// WorkingHostGPUs returns the most GPUs that one host of a pool has, without the broken ones.
+func (r Reader) WorkingHostGPUs(pool string) (most int) {
+	st := r.lock()
+	defer st.Unlock()
+	isBroken := func(n int) bool { return st.Cluster().GPUs[n].Health == gpu.HealthBroken }
+	for _, h := range st.Cluster().Hosts {
+		if h.Pool == pool {
+			most = max(most, len(slices.DeleteFunc(slices.Clone(h.GPUs), isBroken)))
+		}
+	}
+	return most
+}

@@ -27,6 +27,7 @@ func TestWorkingModelsLeavesOutBrokenGPUs(t *testing.T) {
 		return keys
 	}
 	unittest.Equal(t, "one is broken", working("b"), []string{small})
+	unittest.Equal(t, "working GPUs", r.WorkingHostGPUs("main"), 1)
 	unittest.Equal(t, "all are broken", working("a", "b"), []string{small, large})
 	unittest.Equal(t, "all are back", working(), []string{small, large})
 }
