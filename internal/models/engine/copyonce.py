@@ -142,6 +142,10 @@ class Extension:
     def gpupool_try_loader(self: Any, loader: str, io_depth: str) -> None:
         """Reloads the weights with another --load-format, once. It is here because vLLM takes only one extension."""
         os.environ.setdefault("INSTANTTENSOR_IO_DEPTH", io_depth)
+        # These are the limits of prepareVLLMLoader, which explains them.
+        chunk_bytes = -(-int(os.environ.get("INSTANTTENSOR_CHUNK_SIZE", 8 << 20)) // 65536) * 65536
+        os.environ.setdefault("INSTANTTENSOR_BUFFER_SIZE", str(int(os.environ["INSTANTTENSOR_IO_DEPTH"]) * chunk_bytes))
+        os.environ.setdefault("INSTANTTENSOR_MAX_FREE_MEM_USAGE", "1")
         config = self.vllm_config.load_config
         own, config.load_format = config.load_format, loader
         try:
