@@ -89,7 +89,7 @@ func withWeights(next, old *apitype.ModelSpec, files modelfile.Info) bool {
 		return false
 	}
 	kind, _ := engine.Find(cmp.Or(old.Engine, engine.Detect(old.Command))) // The server has checked it.
-	command := kind.WithContainerWeights(old.Command, files.Path, func(path string) string { return prepare.MountedDir(path, kind.GGUF) })
+	command := kind.WithContainerWeights(old.Command, files.Path, func(path string) []string { return prepare.MountedDirs(path, kind.GGUF) })
 	if command == nil {
 		o := kind.Options(old.Command, old.Env)
 		was, err := modelfile.Read(o.Source, o.Revision, append(os.Environ(), old.Env...))

@@ -143,9 +143,9 @@ func WithImage(command []string, image string) []string {
 	return slices.Replace(slices.Clone(command), at, at+1, image)
 }
 
-// WithContainerWeights returns a docker run line with other weights, or nil for any other command. volumeOf gives the
-// directory to mount for a path that the line's mounts do not cover.
-func (k Kind) WithContainerWeights(command []string, path string, volumeOf func(string) string) []string {
+// WithContainerWeights returns a docker run line with other weights, or nil for any other command. volumesOf gives the
+// directories to mount for a path that the line's mounts do not cover.
+func (k Kind) WithContainerWeights(command []string, path string, volumesOf func(string) []string) []string {
 	c, at := dockerRunLine(command)
 	if c == nil {
 		return nil
@@ -155,14 +155,20 @@ func (k Kind) WithContainerWeights(command []string, path string, volumeOf func(
 	if old == "" || launcher != nil {
 		return nil
 	}
-	mount := func(path string) string { return volumeOf(path) + ":" + volumeOf(path) + ":ro" }
+	mount := func(dir string) string { return dir + ":" + dir + ":ro" }
 	run, args := slices.Clone(command[:at]), ReplaceValue(c.args, old, c.PathInside(path))
 	if c.translate(path, onHost) == "" {
-		stillUsed := slices.ContainsFunc(args, func(word string) bool { return strings.Contains(word, volumeOf(old)+"/") })
-		if i := slices.Index(run, mount(old)); i > 0 && !stillUsed {
+		oldDir := volumesOf(old)[0]
+		stillUsed := slices.ContainsFunc(args, func(word string) bool { return strings.Contains(word, oldDir+"/") })
+		// The other directories stay, because a draft model may share them.
+		if i := slices.Index(run, mount(oldDir)); i > 0 && !stillUsed {
 			run = slices.Delete(run, i-1, i+1)
 		}
-		run = append(run, "-v", mount(path))
+		for _, dir := range volumesOf(path) {
+			if !slices.Contains(run, mount(dir)) {
+				run = append(run, "-v", mount(dir))
+			}
+		}
 	}
 	return slices.Concat(run, []string{c.Image}, args)
 }

@@ -1,7 +1,6 @@
 package engine
 
 import (
-	"path/filepath"
 	"strings"
 	"testing"
 
@@ -24,8 +23,8 @@ func TestWithFlags(t *testing.T) {
 
 func TestDockerRunLineGetsImageAndWeights(t *testing.T) {
 	line := WithImage(strings.Fields("docker run -v /srv:/m vllm/vllm-openai:v1 --model /m/a --seed 1"), "vllm/vllm-openai:v2")
-	for _, c := range [][3]string{{"/srv/b", "", "/m/b"}, {"/c", "-v /c:/c:ro ", "/c"}, {"/d", "-v /d:/d:ro ", "/d"}} {
-		line = vLLM().WithContainerWeights(line, c[0], filepath.Clean)
+	for _, c := range [][3]string{{"/srv/b", "", "/m/b"}, {"/c", "-v /c:/c:ro -v /blobs:/blobs:ro ", "/c"}, {"/d", "-v /blobs:/blobs:ro -v /d:/d:ro ", "/d"}} {
+		line = vLLM().WithContainerWeights(line, c[0], func(path string) []string { return []string{path, "/blobs"} })
 		unittest.Equal(t, c[0], strings.Join(line, " "), "docker run -v /srv:/m "+c[1]+"vllm/vllm-openai:v2 --model "+c[2]+" --seed 1")
 	}
 }
