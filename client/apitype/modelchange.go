@@ -56,7 +56,8 @@ type ModelExport struct {
 	Warnings []string    `json:"warnings,omitempty" doc:"What a server needs beside these definitions, such as the secrets that were left out"`
 }
 
-// ModelFileUse is what one revision of a model may read of Hugging Face's caches.
+// ModelFileUse is what one revision of a model may read of Hugging Face's caches. For an unfinished task,
+// Model is "task ID" and Revision is 0.
 type ModelFileUse struct {
 	Model    string   `json:"model"`
 	Revision int      `json:"revision"`
