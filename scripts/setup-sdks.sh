@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# Installs Anthropic's SDK and LiteLLM (both MIT) into bin/sdks, for the long tests of the model API.
+# Installs Anthropic's SDK, LiteLLM and huggingface_hub into bin/sdks, for the long tests of the model API and the cache.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-packages='anthropic==2.25.0 litellm==1.114.2'
+packages='anthropic==2.25.0 litellm==1.114.2 huggingface_hub==2.9.0'
 out=bin/sdks
 [[ $(cat $out/version 2>/dev/null) != "$packages" ]] || exit 0
 echo "fetching Anthropic's SDK and LiteLLM into $out: once, 330 MB"
