@@ -91,7 +91,7 @@ func TestBenchQueueFaults(t *testing.T) {
 		code int
 		say  string
 	}{
-		{"", 2, "give --trace PATH"},
+		{"--demand 0.7", 2, "give --trace PATH"},
 		{"--trace " + own + " more", 2, "see gpupool lab bench queue --help"},
 		{"--trace " + own + " --demand 0.7,0", 2, "demand 0 is out of range"},
 		{"--trace " + own + " --demand 70", 2, "demand 70 is out of range"},

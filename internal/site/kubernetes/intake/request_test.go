@@ -243,3 +243,18 @@ func TestRequestOfPod(t *testing.T) {
 		}
 	}
 }
+
+func TestRequeueAnnotation(t *testing.T) {
+	for value, want := range map[string]bool{"true": true, "false": false} {
+		scenario(t, value, job(1), func(f *fixture) {
+			f.observe(f.pod("a").Gated().Annotation(podinfo.AnnotationRequeue, value))
+			if agreed, said := f.queue.specs[0].RequeueChoice(); agreed != want || !said {
+				f.t.Errorf("agreed: %t, said: %t", agreed, said)
+			}
+		})
+	}
+	scenario(t, "neither", job(1), func(f *fixture) {
+		f.observe(f.pod("a").Gated().Annotation(podinfo.AnnotationRequeue, "yes"))
+		f.expectEvent(`expected "true" or "false"`)
+	})
+}
