@@ -167,8 +167,8 @@ type promise struct {
 	holders []work.TaskID // those that were there before it, and have not ended
 }
 
-// playReservation checks that a task of a with a reservation starts by then plus a grace period, once the earlier holders
-// have ended. It returns how many backfilled tasks were preempted for that.
+// playReservation checks that a task of a with a reservation starts within a grace period, once the earlier holders have
+// ended and the backfilled tasks are due. It returns how many backfilled tasks were preempted for that.
 func playReservation(seed uint64, p mutator) (preempted int, err error) {
 	n := newNeighbourhood(seed, p, work.Tenant{Name: "a"}, work.Tenant{Name: "b"})
 	var given *promise
@@ -185,8 +185,10 @@ func playReservation(seed uint64, p mutator) (preempted int, err error) {
 		switch f := f.(type) {
 		case ReservationSet:
 			given = n.noteReservation(given, f)
+		case Placed:
+			n.noteStart(given, f)
 		case LeaseClosing:
-			if strings.Contains(f.Reason.Msg, "overstayed") {
+			if strings.Contains(f.Reason.Msg, "whose reserved GPUs it had borrowed") {
 				preempted++
 			}
 		}
@@ -214,31 +216,39 @@ func playReservation(seed uint64, p mutator) (preempted int, err error) {
 	return preempted, n.err
 }
 
-// noteReservation returns the promise that holds after a fact. Only earlier holders can void one: by overstaying, or by
-// waking from parking.
+// noteReservation returns the promise that holds after a fact. TestQueueRule checks who may take a reservation away.
 func (n *neighbourhood) noteReservation(given *promise, f ReservationSet) *promise {
-	if n.e.tasks[f.Task].Spec.Tenant != "a" || len(f.ReclaimVictims)+len(f.OtherVictims) > 0 {
+	switch {
+	case n.e.tasks[f.Task].Spec.Tenant != "a" || len(f.ReclaimVictims)+len(f.OtherVictims) > 0:
 		return given
-	}
-	if given != nil && given.task == f.Task && (len(given.holders) == 0 || n.now < given.at && !n.parking) {
-		return given
-	}
-	if len(f.Parts) == 0 {
+	case len(gpusOf(f.Parts)) < n.e.tasks[f.Task].Spec.Request.GPUs:
 		return nil
+	case f.Renewed && given != nil && given.task == f.Task:
+		return given
 	}
-	given = &promise{task: f.Task, at: f.At}
+	given = &promise{task: f.Task, at: n.now}
 	for _, g := range gpusOf(f.Parts) {
-		holders := slices.Clone(n.e.leases.parkedTasksByGPU[g])
 		for _, l := range n.e.leasesOnGPU(g) {
-			holders = append(holders, l.task)
-		}
-		for _, t := range holders {
-			if t.Backfill.For != f.Task {
-				given.holders = append(given.holders, t.ID)
-			}
+			given.expect(l.task, l.task.Backfill)
 		}
 	}
 	return given
+}
+
+// noteStart adds the tasks that may start on reserved GPUs to a promise: backfilled ones, and those that wake.
+func (n *neighbourhood) noteStart(given *promise, f Placed) {
+	if given != nil && (f.Backfill.For == given.task || f.ResumedFromEpoch != 0) {
+		given.expect(n.e.tasks[f.Task], f.Backfill)
+	}
+}
+
+// expect notes a task in the way. One that backfilled is due at a time, unless only its earlier runs let it start.
+func (p *promise) expect(t *Task, b Backfill) {
+	if b.For == p.task && (!b.Stays || t.Spec.MaxRuntime > 0) {
+		p.at = max(p.at, b.Until)
+	} else {
+		p.holders = append(p.holders, t.ID)
+	}
 }
 
 // endOverdueHolder keeps a history from being all waiting for tasks that run for days.

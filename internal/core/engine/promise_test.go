@@ -333,16 +333,19 @@ func gang(seed uint64, leftOut map[int]bool, p mutator) (start work.Time, past m
 		}
 	}
 	id := m.submit(work.Spec{Tenant: "z", Request: pickOf(m.rng, work.Request{GPUs: 4}, work.Request{GPUs: 2, Members: 3}, work.Request{GPUs: 1, Members: 8})}, time.Hour)
-	shorts, wentAhead := map[work.TaskID]int{}, map[work.TaskID]bool{}
+	shorts, passed := map[work.TaskID]int{}, map[work.TaskID]bool{}
+	m.e.Follow(func(f Fact) {
+		if p, ok := f.(Placed); ok { // While no GPU waits for the gang, a task that fits in the fair share may be first instead.
+			passed[p.Task] = m.e.tasks[id].Reservation() != nil
+		}
+	})
 	for i := range 30 {
 		m.pass(m.now.Add(time.Duration(m.rng.IntN(10)) * time.Minute))
 		limit := time.Duration(1+m.rng.IntN(100)) * time.Minute
 		runs := time.Duration(m.rng.Int64N(int64(limit))) + 1
 		r := pickOf(m.rng, work.Request{GPUs: 1}, work.Request{GPUs: 2}, work.Request{Milli: 300})
 		if !leftOut[i] {
-			short := m.submit(work.Spec{Tenant: "z", Request: r, Estimate: limit, MaxRuntime: limit}, runs)
-			shorts[short] = i
-			wentAhead[short] = m.e.First("p") == m.e.tasks[short] // It fits in the fair share, and no GPU was waiting.
+			shorts[m.submit(work.Spec{Tenant: "z", Request: r, Estimate: limit, MaxRuntime: limit}, runs)] = i
 		}
 	}
 	m.pass(m.now.Add(24 * time.Hour))
@@ -352,7 +355,7 @@ func gang(seed uint64, leftOut map[int]bool, p mutator) (start work.Time, past m
 	}
 	past = map[int]bool{}
 	for short, i := range shorts { // map order is irrelevant: a set
-		if at, ok := m.started[short]; ok && at < start && !wentAhead[short] {
+		if passed[short] {
 			past[i] = true
 		}
 	}

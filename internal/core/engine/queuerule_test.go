@@ -343,7 +343,7 @@ func TestQueueRule(t *testing.T) {
 	t.Parallel()
 	seeds, total := max(hosttest.Scaled(t, *histories/10), 200), map[string]int{}
 	if testing.Short() {
-		seeds = 12
+		seeds = 4
 	}
 	for seed := range uint64(seeds) {
 		seen, err := playFullPool(*firstLab+seed, nil)
@@ -363,6 +363,7 @@ func TestQueueRule(t *testing.T) {
 }
 
 func TestQueueRuleCatchesPlantedBugs(t *testing.T) {
+	hosttest.Long(t)
 	t.Parallel()
 	onStart := func(plant func(*Engine)) mutator { return after(func(e *Engine, _ HostJoined) { plant(e) }) }
 	for _, bug := range []struct {

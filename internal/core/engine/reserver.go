@@ -75,18 +75,31 @@ func (rs *reserver) reserve(t *Task) {
 		t.pool.searchedHosts += len(rs.cluster.Hosts)
 		return
 	}
-	var before work.TaskID
-	for _, r := range slices.Backward(behind) {
-		switch displaced := anyGPU(r.Parts, rs.claimOf(t, parts)); {
-		case displaced && !rs.hasWaitingGPU(r):
-			rs.emit(ReservationSet{Task: r.Task}) // A record without parts cancels the reservation.
-			continue
-		case displaced:
-			rs.keepOnly(r, nil)
-		}
-		before = r.Task
+	rs.set(t, parts, rs.takeTurn(t, parts, behind))
+}
+
+// takeTurn takes the GPUs that t claims with parts from the reservations behind it. It returns the task whose turn will
+// follow t's, or 0. t gets the earliest turn among theirs and its own. Turns thus go only to better ranks, which keeps
+// tasks from displacing each other in a circle.
+func (rs *reserver) takeTurn(t *Task, parts []work.Part, behind []*Reservation) (next work.TaskID) {
+	later := t.pool.backfillReservations()
+	for len(later) > 0 && later[0].Task != t.ID && !slices.Contains(behind, later[0]) {
+		later = later[1:]
 	}
-	rs.set(t, parts, before)
+	for _, r := range behind {
+		switch displaced := anyGPU(r.Parts, rs.claimOf(t, parts)); {
+		case displaced && rs.hasWaitingGPU(r):
+			rs.keepOnly(r, nil)
+		case displaced:
+			rs.emit(ReservationSet{Task: r.Task}) // A record without parts cancels the reservation.
+		}
+	}
+	for _, r := range later {
+		if r.Task != t.ID && rs.tasks[r.Task].Reservation() != nil {
+			return r.Task
+		}
+	}
+	return 0
 }
 
 // splitByTurn divides the other tasks' backfill reservations into those that go before t's, and the rest.
