@@ -145,6 +145,7 @@ podman:
 #     borrow_from: [other]  # pools whose idle GPUs it may borrow while more than ask_for_more_at tasks are queued
 #     lend_gpus: 0          # most GPUs lent to other pools; 0 = all idle ones
 #     reserve_gpus: 1       # GPUs that training leaves free for inference and interactive tasks
+#     requeue_by_default: false  # whether tasks borrow idle GPUs, and restart to return them, without --requeue
 #     trust: false          # whether different tenants' light tasks may share a GPU without MIG (docs/nvidia.md)
 #     time_limits:          # each limit comes from its first match (docs/scheduling.md)
 #       - {tenants: [students], class: training, max_run: 8h, max_idle: 30m}

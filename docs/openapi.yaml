@@ -4130,6 +4130,9 @@ components:
         request:
           description: Human-readable resource request per member
           type: string
+        requeue:
+          description: Whether its user agreed that it is requeued to return borrowed GPUs; absent if they did not say
+          type: boolean
         rerun_as:
           description: The task that reruns this one
           format: int64
@@ -4151,6 +4154,9 @@ components:
         resized_by:
           description: Who resized it; absent if it was resized automatically
           type: string
+        restart_reason:
+          $ref: "#/components/schemas/Reason"
+          description: Why it was last stopped in order to run again
         restarts:
           description: Restarts after a preemption, a requeue, a retry, the time limit, a drain or the loss of its host
           format: int64
@@ -4692,6 +4698,11 @@ components:
             - null
           type:
             - string
+            - "null"
+        requeue:
+          description: "true: it may borrow idle GPUs that are kept for others, and is requeued when they are needed. false: never; default: true if it checkpoints or the pool says so"
+          type:
+            - boolean
             - "null"
         resize_signal:
           description: "Signal that announces such a restart; default: TERM"
