@@ -48,6 +48,9 @@ func (rs *reserver) mayBeFirst(t *Task) bool {
 		!(t.IsModelWorker() && rs.pools.hasFloor(t.pool))
 }
 
+// beginPass renews a pool's budget of searches.
+func (rs *reserver) beginPass(p *pool) { p.searchedHosts = 0 }
+
 // reserve makes or renews a reservation for t, which does not fit now, if it is first. The caller must have suspended
 // t's own reservation and those that t may take.
 func (rs *reserver) reserve(t *Task) {
