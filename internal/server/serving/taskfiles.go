@@ -15,6 +15,7 @@ import (
 	"github.com/gpupool/gpupool/internal/models/hub"
 	"github.com/gpupool/gpupool/internal/secrets"
 	"github.com/gpupool/gpupool/internal/server/loop/query"
+	"github.com/gpupool/gpupool/internal/site/program"
 )
 
 // taskFileUses lists what unfinished tasks name in Hugging Face's caches. Such a use has no revision, and the task in place
@@ -76,7 +77,8 @@ func (s taskSearch) newPrivateWords(view apitype.ModelSpec, env []string, script
 		return nil
 	}
 	s.searched[key] = true
-	var texts []string
+	batchScript, _ := program.BatchScript(env) // What was decoded still counts.
+	texts := []string{string(batchScript)}
 	for _, entry := range env {
 		_, value, _ := strings.Cut(entry, "=")
 		texts = append(texts, value)

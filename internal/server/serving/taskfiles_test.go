@@ -13,6 +13,7 @@ import (
 	"github.com/gpupool/gpupool/internal/models/hub/hubtest"
 	"github.com/gpupool/gpupool/internal/secrets"
 	"github.com/gpupool/gpupool/internal/server/loop/query"
+	"github.com/gpupool/gpupool/internal/site/program"
 	"github.com/gpupool/gpupool/internal/site/unittest"
 )
 
@@ -35,6 +36,7 @@ func TestTasksNameFiles(t *testing.T) {
 		"variable":        {Command: []string{"eval"}, Env: []string{"MODEL=" + file}},
 		"shell variable":  {Command: []string{"eval"}, Tenant: "ann", ShellEnvName: shell},
 		"script":          {Command: []string{"sh", "job.sh"}, Scripts: []work.Script{{Path: dir + "/job.sh"}}},
+		"sbatch's script": {Command: []string{"gpupool"}, Env: program.EncodeBatchScript([]byte("#!/bin/sh\nsha256sum " + file))},
 		"command at end":  {Command: []string{"true"}, OnEnd: []string{"cat", file}},
 		"volume":          {Command: []string{"eval"}, Container: work.Container{Volumes: []work.Volume{{Source: file, Target: "/m"}}}},
 		"not: other file": {Command: []string{"cat", snapshot + "/other.gguf"}},

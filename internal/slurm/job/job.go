@@ -8,13 +8,9 @@
 package job
 
 import (
-	"encoding/base64"
 	"encoding/json"
 	"errors"
-	"fmt"
 	"os"
-	"slices"
-	"strconv"
 
 	"github.com/gpupool/gpupool/internal/site/program"
 )
@@ -34,8 +30,8 @@ const (
 // Environment variables that pass state between the commands inside a job.
 const (
 	privatePrefix   = "GPUPOOL_SLURM_"
-	Variable        = privatePrefix + "JOB"     // the job, as JSON
-	ScriptVariable  = privatePrefix + "SCRIPT_" // with a number: a piece of the script, in base64
+	Variable        = privatePrefix + "JOB" // the job, as JSON
+	ScriptVariable  = program.BatchScriptVariable
 	StateVariable   = privatePrefix + "STATE"   // a directory for the job's step numbers and locks
 	DevicesVariable = privatePrefix + "DEVICES" // CUDA_VISIBLE_DEVICES of the whole node
 	NodesVariable   = privatePrefix + "NODES"   // the names of the job's nodes, as a host list
@@ -56,12 +52,7 @@ type Job struct {
 // Encode returns the variables that carry a job and its script.
 func (j Job) Encode(script []byte) ([]string, error) {
 	encoded, err := json.Marshal(j)
-	env := []string{Variable + "=" + string(encoded)}
-	for piece := range slices.Chunk(script, 90<<10) { // Linux limits one variable to 128 KiB.
-		// env begins with one entry, so its length numbers the pieces from 1.
-		env = append(env, fmt.Sprintf("%s%d=%s", ScriptVariable, len(env), base64.StdEncoding.EncodeToString(piece)))
-	}
-	return env, err
+	return append([]string{Variable + "=" + string(encoded)}, program.EncodeBatchScript(script)...), err
 }
 
 // FromEnvironment returns the job that Encode put into the environment.
@@ -76,13 +67,4 @@ func FromEnvironment() (j Job, err error) {
 var ErrMissing = errors.New("the job's description is not in its environment: submit it again with sbatch or srun")
 
 // Script returns the script that Encode put into the environment. A job of srun has none.
-func Script() ([]byte, error) {
-	var script []byte
-	for i := 1; ; i++ {
-		piece, err := base64.StdEncoding.DecodeString(os.Getenv(ScriptVariable + strconv.Itoa(i)))
-		if err != nil || len(piece) == 0 {
-			return script, err
-		}
-		script = append(script, piece...)
-	}
-}
+func Script() ([]byte, error) { return program.BatchScript(os.Environ()) }
