@@ -3,10 +3,8 @@ package bench
 import (
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/gpupool/gpupool/internal/core/engine"
-	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 )
 
