@@ -109,3 +109,26 @@ func TestOptionsStartTheTask(t *testing.T) {
 		}
 	}
 }
+
+func TestRequeuedBorrowerKeepsItsPosition(t *testing.T) {
+	l := newFloorLab(t, 2, work.Floor{})
+	running, first, borrower := l.job(1, work.Spec{}), l.job(2, work.Spec{Tenant: "b"}), l.job(1, agreeing())
+	l.pass(l.now.Add(time.Minute))
+	later := l.job(2, work.Spec{})
+	l.step(Cancel{Task: running.ID})
+	l.expect(work.StateRunning, first)
+	l.pass(l.now.Add(time.Minute))
+	l.step(Cancel{Task: first.ID})
+	l.expect(work.StateRunning, borrower)
+	l.expect(work.Queued, later)
+}
+
+func TestBorrowerDoesNotHideTheLatestStart(t *testing.T) {
+	l := newFloorLab(t, 2, work.Floor{})
+	l.job(1, work.Spec{MaxRuntime: time.Hour})
+	first := l.job(2, work.Spec{Tenant: "b"})
+	l.expect(work.StateRunning, l.job(1, agreeing()))
+	if wait := l.e.estimator.estimateStarts(first.pool.Name)[first.ID].AtLatest.Sub(l.now); wait < time.Hour || wait > 65*time.Minute {
+		t.Errorf("it starts in %s at the latest; want just over an hour", wait)
+	}
+}

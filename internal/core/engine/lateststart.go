@@ -30,7 +30,9 @@ func (es *estimator) hasUnknownLength(l *Lease) bool {
 
 // awaitsLimit reports whether a reservation's start is the time limit of a task of unknown length.
 func (es *estimator) awaitsLimit(r *Reservation) bool {
-	decides := func(l *Lease) bool { return es.hasUnknownLength(l) && es.latestReleaseTime(l.task) >= r.At }
+	decides := func(l *Lease) bool {
+		return es.blocks(l, es.tasks[r.Task]) && es.hasUnknownLength(l) && es.latestReleaseTime(l.task) >= r.At
+	}
 	return !r.preempts() && anyGPU(r.Parts, func(g int) bool { return slices.ContainsFunc(es.leasesOnGPU(g), decides) })
 }
 
@@ -46,11 +48,34 @@ func (es *estimator) latestStarts(p *pool, simulated []queuedTask) map[work.Task
 	sim.run(false /* allowBackfill */)
 	out := map[work.TaskID]work.Time{}
 	for _, x := range sim.queue {
-		if x.start != 0 && !unbounded[x.task.ID] {
-			out[x.task.ID] = truncateToMinute(x.start.Add(time.Minute))
+		if at := cmp.Or(x.start, es.startOverBorrowers(x.task)); at != 0 && !unbounded[x.task.ID] {
+			out[x.task.ID] = truncateToMinute(at.Add(time.Minute))
 		}
 	}
 	return out
+}
+
+// startOverBorrowers bounds the start of the first task if borrowers without a time limit hold some of its GPUs, or
+// returns 0. The simulation cannot count on their end, because they stay if that task starts elsewhere.
+func (es *estimator) startOverBorrowers(t *Task) work.Time {
+	reservations := t.pool.backfillReservations()
+	if len(reservations) == 0 || reservations[0].Task != t.ID || es.placer.oversized(t) {
+		return 0
+	}
+	r, grace := reservations[0], time.Duration(0)
+	for _, g := range gpusOf(r.Parts) {
+		for _, l := range es.leasesOnGPU(g) {
+			if l.yieldsTo(t) {
+				return 0
+			}
+			grace = max(grace, es.grace(l.task))
+		}
+	}
+	defer es.reinstateReservations(t.pool, es.suspendReservations([]*Reservation{r}))
+	if at := es.backfill.readyAt(t, r.Parts, es.releaseAtLimit); at < never && es.hasWaitingGPU(r) {
+		return max(at, es.now).Add(grace)
+	}
+	return 0
 }
 
 // releasesAtLimits returns a simulation in which each GPU is released whole, at the last time limit of its tasks.

@@ -102,7 +102,7 @@ func whyAhead(other, t *Task, otherRank, rank queue.Rank) string {
 	decidedByClass := otherRank.Class < rank.Class
 	switch {
 	case other.Reservation() != nil && rank.Before(otherRank):
-		return "that task was first when this one came, and the next GPUs are reserved for it"
+		return "that task became first before this one could, and the next GPUs are reserved for it"
 	case otherRank.Class == queue.Woken:
 		return "a parked task gets its GPUs back first"
 	case decidedByClass && otherRank.Class == queue.Guaranteed:

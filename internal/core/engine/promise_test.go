@@ -336,7 +336,7 @@ func gang(seed uint64, leftOut map[int]bool, p mutator) (start work.Time, past m
 	shorts, passed := map[work.TaskID]int{}, map[work.TaskID]bool{}
 	m.e.Follow(func(f Fact) {
 		if p, ok := f.(Placed); ok { // While no GPU waits for the gang, a task that fits in the fair share may be first instead.
-			passed[p.Task] = m.e.tasks[id].Reservation() != nil
+			passed[p.Task] = m.e.tasks[id] != nil && m.e.tasks[id].Reservation() != nil
 		}
 	})
 	for i := range 30 {
