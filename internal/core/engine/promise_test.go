@@ -334,9 +334,14 @@ func gang(seed uint64, leftOut map[int]bool, p mutator) (start work.Time, past m
 	}
 	id := m.submit(work.Spec{Tenant: "z", Request: pickOf(m.rng, work.Request{GPUs: 4}, work.Request{GPUs: 2, Members: 3}, work.Request{GPUs: 1, Members: 8})}, time.Hour)
 	shorts, passed := map[work.TaskID]int{}, map[work.TaskID]bool{}
+	// While no GPU waits for the gang, a task that fits in the fair share may be first instead. It is then in the gang's
+	// way until its time limit, though it ends sooner.
+	var inTheWayUntil work.Time
 	m.e.Follow(func(f Fact) {
-		if p, ok := f.(Placed); ok { // While no GPU waits for the gang, a task that fits in the fair share may be first instead.
-			passed[p.Task] = m.e.tasks[id] != nil && m.e.tasks[id].Reservation() != nil
+		if p, ok := f.(Placed); ok && p.Task != id && m.e.tasks[id] != nil && m.e.tasks[id].IsQueued() {
+			if passed[p.Task] = m.e.tasks[id].Reservation() != nil; !passed[p.Task] {
+				inTheWayUntil = max(inTheWayUntil, m.now.Add(m.e.tasks[p.Task].Spec.MaxRuntime))
+			}
 		}
 	})
 	for i := range 30 {
@@ -358,6 +363,9 @@ func gang(seed uint64, leftOut map[int]bool, p mutator) (start work.Time, past m
 		if passed[short] {
 			past[i] = true
 		}
+	}
+	if leftOut != nil { // This run is the bound for the one with all tasks.
+		start = max(start, inTheWayUntil)
 	}
 	return start, past, m.err
 }
