@@ -103,8 +103,9 @@ quiet bob run -d --gpus 4 --name train --estimate 20m -- sleep 600
 for i in 1 2 3; do quiet ann run -d --gpus 1/7 --name "notebook-$i" -- sleep 600; done
 quiet ann run -d --gpus 20GiB --name serve -- sleep 600
 queued=$(as eve run -d --gpus 8 --name pretrain -o json -- sleep 600 | sed -n 's/^  "id": \([0-9]*\),$/\1/p')
-printf '\n$ gpupool run --gpus 1/7 sh -c ...     (as Eve)\n'
-as eve run --gpus 1/7 -- sh -c 'echo "hello from $GPUPOOL_SLICES"'
+echo "The free GPUs are reserved for it. A job with a short time limit can use them meanwhile."
+printf '\n$ gpupool run --gpus 1/7 --time 1m sh -c ...     (as Eve)\n'
+as eve run --gpus 1/7 --time 1m -- sh -c 'echo "hello from $GPUPOOL_SLICES"'
 
 sleep 3 # until utilization has been sampled
 say ps
