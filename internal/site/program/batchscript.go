@@ -7,7 +7,7 @@ import (
 	"strconv"
 )
 
-// BatchScriptVariable, followed by a number from 1, names a variable that holds a piece of sbatch's script in base64.
+// BatchScriptVariable is the prefix of the variables, numbered from 1, that hold the pieces of sbatch's script in base64.
 const BatchScriptVariable = "GPUPOOL_SLURM_SCRIPT_"
 
 // EncodeBatchScript returns the environment variables that carry a script.
