@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"syscall"
 
 	"github.com/gpupool/gpupool/internal/cli/doctor"
 	"github.com/gpupool/gpupool/internal/server/config"
@@ -34,7 +35,7 @@ func signOfGPU(root, stateDir string) string {
 	switch {
 	case kernelModuleLoaded(root):
 		return "NVIDIA's kernel module is loaded"
-	case exists(root + "/dev/nvidiactl"): // A sandbox such as gVisor may show only the device nodes.
+	case hasDriver(root + "/dev/nvidiactl"): // A sandbox such as gVisor may show only the device nodes.
 		return "this machine has /dev/nvidiactl"
 	case exists(root + "/dev/dxg"):
 		return "WSL2 offers a GPU at /dev/dxg"
@@ -56,6 +57,17 @@ func kernelModuleLoaded(root string) bool { return exists(root + "/proc/driver/n
 
 // hasDriverState reports whether package nvidia has stored its state in dir, which shows that real GPUs were used.
 func hasDriverState(dir string) bool { return exists(filepath.Join(dir, "machine.json")) }
+
+// hasDriver reports whether a device node exists and has a driver behind it. NVIDIA's libraries create their node when
+// root loads them, even on a machine without a GPU.
+func hasDriver(node string) bool {
+	f, err := os.OpenFile(node, os.O_RDONLY|syscall.O_NONBLOCK, 0)
+	if err != nil {
+		return exists(node) && !errors.Is(err, syscall.ENXIO) && !errors.Is(err, syscall.ENODEV)
+	}
+	defer f.Close()
+	return true
+}
 
 func exists(path string) bool {
 	_, err := os.Stat(path)

@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"syscall"
 	"testing"
 
 	"github.com/gpupool/gpupool/internal/cli/doctor"
@@ -56,4 +57,12 @@ func TestFakeOnlyWithoutSignOfGPU(t *testing.T) {
 			unittest.Equal(t, "with --fake", name, "fake")
 		})
 	}
+}
+
+func TestNodeWithoutDriverIsNoSignOfGPU(t *testing.T) {
+	root := t.TempDir()
+	harness.Must(t, os.Mkdir(root+"/dev", 0o700))
+	// Opening a socket fails with ENXIO, as it does for a node without a driver, and anyone may create one.
+	harness.Must(t, syscall.Mknod(root+"/dev/nvidiactl", syscall.S_IFSOCK|0o600, 0))
+	unittest.Equal(t, "the sign", signOfGPU(root, root), "")
 }
