@@ -10,7 +10,8 @@ It is not a --sleep-mode-backend, because vLLM offloads CUDA graphs only under i
 Nothing is imported or changed before gpupool calls the extension, so it cannot fail a start.
 """
 
-from __future__ import annotations  # An engine of unknown version may have a Python as old as 3.8.
+# An engine of unknown version may have a Python as old as 3.8.
+from __future__ import annotations
 
 import importlib
 import inspect
@@ -143,7 +144,7 @@ class Extension:
         """Reloads the weights with another --load-format, once. It is here because vLLM takes only one extension."""
         os.environ.setdefault("INSTANTTENSOR_IO_DEPTH", io_depth)
         # These are the limits of prepareVLLMLoader, which explains them.
-        chunk_bytes = -(-int(os.environ.get("INSTANTTENSOR_CHUNK_SIZE", 8 << 20)) // 65536) * 65536
+        chunk_bytes = -(-int(os.environ.get("INSTANTTENSOR_CHUNK_SIZE") or 8 << 20) // 65536) * 65536
         os.environ.setdefault("INSTANTTENSOR_BUFFER_SIZE", str(int(os.environ["INSTANTTENSOR_IO_DEPTH"]) * chunk_bytes))
         os.environ.setdefault("INSTANTTENSOR_MAX_FREE_MEM_USAGE", "1")
         config = self.vllm_config.load_config

@@ -16,7 +16,7 @@ from huggingface_hub import file_download
 def transfer(*, incomplete_path: Path, displayed_filename: str, **_: Any) -> None:
     commit = huggingface_hub.model_info("org/m").sha
     url = f"{os.environ['HF_ENDPOINT']}/org/m/resolve/{commit}/{displayed_filename}"
-    urllib.request.urlretrieve(url, incomplete_path)  # noqa: S310 (It is the test's own hub.)
+    urllib.request.urlretrieve(url, incomplete_path)
 
 
 if sys.argv[1] == "download":
