@@ -186,9 +186,14 @@ func (n *tenancy) checkTurn(t *Task, f Placed) {
 	if waits == nil || waits.State != work.Queued || waits.Epoch > 0 || waits.Reservation() != nil || t.Spec.Request.GPUs == 0 {
 		return
 	}
+	if charged, _, _ := t.pool.shares.FairShare(n.now, waits.Tenant()); charged > 0 {
+		return // GPUs have stood empty for it. That counts as usage, so it is no longer a newcomer.
+	}
 	used, _, _ := t.pool.shares.FairShare(n.now, t.Spec.Tenant)
 	setAside := anyGPU(f.Parts, func(g int) bool {
-		return n.e.cluster.GPUs[g].Reserved || slices.Contains(n.e.placer.bookedGPUs(waits), g)
+		// The newcomer has not agreed to be requeued, so it may not borrow a parked task's GPU.
+		return n.e.cluster.GPUs[g].Reserved || slices.Contains(n.e.placer.bookedGPUs(waits), g) ||
+			!n.pool.RequeueByDefault && slices.Contains(n.e.placer.forbiddenLentGPUs(waits), g)
 	}) ||
 		slices.ContainsFunc(t.pool.Reservations, func(r *Reservation) bool { return !r.inForce })
 	byRule := n.e.quota.Guarantee(t.Spec.Tenant) > 0 || n.pool.HighPriority.Restricted && t.Spec.Priority == work.High || n.pool.LatencyReserveGPUs > 0 && t.Spec.Class.LatencySensitive()
