@@ -65,8 +65,7 @@ func hasDriver(node string) bool {
 	if err != nil {
 		return exists(node) && !errors.Is(err, syscall.ENXIO) && !errors.Is(err, syscall.ENODEV)
 	}
-	defer f.Close()
-	return true
+	return f.Close() == nil
 }
 
 func exists(path string) bool {
