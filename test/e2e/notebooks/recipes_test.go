@@ -107,7 +107,7 @@ func TestRecipeJupyterLab(t *testing.T) {
 	l.run("gpupool tenants create bob")
 	l.setLoad(0)
 	idle := time.Now()
-	other, err := l.api.Submit(l.ctx, apitype.TaskSpec{Tenant: "bob", GPUs: "1", Command: []string{"sleep", "1000"}}, "")
+	other, err := l.api.Submit(l.ctx, apitype.TaskSpec{Tenant: "bob", GPUs: "1", Requeue: new(true), Command: []string{"sleep", "1000"}}, "")
 	harness.Must(l.T, err)
 	l.await(other.ID, "running")
 	t.Logf("the notebook is %s, and the GPU is used by task %d of %s, %.0f s after it became idle", l.task(1).State, other.ID, other.Tenant, time.Since(idle).Seconds())
