@@ -228,6 +228,8 @@ func (e *Engine) installRules(cfg Config) {
 // Step advances the clock to now, never backwards, and handles an event. The returned facts are already
 // applied; the caller must make them durable before it sends any command or reply.
 func (e *Engine) Step(now work.Time, ev Event) Output {
+	e.predictor.setDeciding(true)
+	defer e.predictor.setDeciding(false)
 	e.now = max(e.now, now)
 	e.out = Output{Facts: e.out.Facts[:0], Commands: e.out.Commands[:0]}
 
