@@ -25,6 +25,7 @@ type row struct {
 var table = []row{
 	{"core/gpu", "", "hardware types stand alone"},
 	{"core/work", "core/gpu", "requests are expressed in hardware types"},
+	{"core/work/remedy", "core/work", "every edge words remedies, so they lie below all of them"},
 	{"core/placement", "core/gpu core/work", "fits requests onto GPUs; who is next is not its business"},
 	{"core/recall", "core/gpu core/work core/placement", "finds the cheapest victims; the engine decides who is eligible"},
 	{"core/queue", "core/gpu core/work", "orders tasks; where they fit is not its business"},
