@@ -117,3 +117,14 @@ func TestCacheShareDividesSpareMemory(t *testing.T) {
 	roomy, tight := Interference(e, []Occupant{e}, 80<<10, false), Interference(e, []Occupant{e}, 50<<10, false)
 	unittest.Equal(t, "a tight GPU scores worse", roomy < tight, true)
 }
+
+func TestMoreRAMIsAdvisedOnlyWhereItSuffices(t *testing.T) {
+	in := many(20, chat(0.03))
+	enough := Needed(in).Workers
+	in.HostMiB, in.HostGPUs = 100<<10, 8
+	unittest.Equal(t, "MiB with too few GPUs", HostMiBNeeded(in, Workers{0}), 0)
+	in.HostMiB = HostMiBNeeded(in, enough)
+	unittest.Equal(t, "MiB", in.HostMiB, 400<<10)
+	unittest.Equal(t, "whether that suffices", Predict(in, enough).Suffices(), true)
+	unittest.Equal(t, "MiB after the advice", HostMiBNeeded(in, enough), 0)
+}
