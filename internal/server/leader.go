@@ -73,7 +73,7 @@ func (s *Server) startServices(ctx context.Context, l *loop.Loop) error {
 	}
 	awaitInventory(ctx, l)
 	if err := s.configureTenants(ctx, l); err != nil { // Not fatal: keep the old quotas.
-		s.opts.Log.Error("the tenants of the configuration file were not applied; send SIGHUP to try again", "err", err)
+		s.opts.Log.Error("the tenants of the configuration file were not applied; they are tried again when it is reloaded", "err", err)
 	}
 	go s.modelGateway(l).Run(ctx)
 	go s.sweepFiles(ctx, s.taskFileRetention(l))

@@ -7,6 +7,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/core/engine/quota"
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/core/work/remedy"
 )
 
 // ConfigureTenants atomically applies the tenants in the configuration file. The entry named work.TenantDefaultsName
@@ -95,8 +96,8 @@ func (am *admin) setDefaults(ev SetDefaults) error {
 	switch inFile := old.Name != "" && old.Source != work.FromAdmin; {
 	case sameTenant(defaults, old):
 	case inFile: // The next reload would undo the change.
-		return work.Conflictf(`the defaults are the tenant "*" of the server's configuration file: change them there, and send the server ` +
-			"SIGHUP. With the file's own values, this command applies them to the existing tenants")
+		return work.Conflictf(`the defaults are the tenant "*" of the server's configuration file: %s. `+
+			"With the file's own values, this command applies them to the existing tenants", am.howToEditTenants())
 	default:
 		defaults.Source = work.FromAdmin
 		am.emit(DefaultsSet{Defaults: defaults})
@@ -114,7 +115,7 @@ func (am *admin) setTenant(t work.Tenant) error {
 	case old == nil:
 		t = am.quota.WithDefaults(t)
 	case old.Source == work.FromConfig && t.Source != work.FromConfig:
-		return errConfigured(t.Name)
+		return am.errConfigured(t.Name)
 	}
 	if err := am.validateTenant(t); err != nil {
 		return err
@@ -129,8 +130,14 @@ func (am *admin) validateTenant(t work.Tenant) error {
 	return cmp.Or(quota.Validate(t), err)
 }
 
-func errConfigured(tenant string) error {
-	return work.Conflictf("tenant %s is defined in the server's configuration file: change it there, and send the server SIGHUP", tenant)
+func (am *admin) errConfigured(tenant string) error {
+	return work.Conflictf("tenant %s is defined in the server's configuration file: %s", tenant, am.howToEditTenants())
+}
+
+// howToEditTenants is worded for an admin, since nobody else may change tenants.
+func (am *admin) howToEditTenants() string {
+	onKubernetes := slices.ContainsFunc(am.pools.all, (*pool).RunsPods)
+	return remedy.Remedy{Kind: remedy.EditSettings, Name: "tenants"}.For(remedy.Reader{Role: work.RoleAdmin, Kubernetes: onKubernetes})
 }
 
 // storeTenant records a valid tenant, unless it is unchanged.
@@ -171,7 +178,7 @@ func (am *admin) removeTenant(name string) error {
 	case t == nil:
 		return work.NotFoundf("tenant %q not found", name)
 	case t.Source == work.FromConfig:
-		return errConfigured(name)
+		return am.errConfigured(name)
 	}
 	n := 0
 	for _, t := range am.tasks { // map order is irrelevant: it only counts

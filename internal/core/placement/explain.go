@@ -149,7 +149,10 @@ func (c *Cluster) InfeasibleError(pool string, r work.Request, isPod bool) error
 	}
 	switch {
 	case maxGPUMemMiB > 0 && r.GPUMemMiB > maxGPUMemMiB:
-		advice = "the largest such GPU has " + work.FormatMiB(maxGPUMemMiB) + "; request less, or a whole GPU with --gpus 1"
+		advice = "the largest such GPU has " + work.FormatMiB(maxGPUMemMiB) + "; request less, or a whole GPU"
+		if !isPod {
+			advice += " with --gpus 1"
+		}
 	case r.GPUs <= maxPerHost: // The number of GPUs is not the problem.
 	case r.GPUs <= total && r.MemberCount() == 1:
 		advice = "request fewer GPUs on each host, or spread them over hosts with --members"

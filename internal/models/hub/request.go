@@ -14,6 +14,8 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/core/work/remedy"
 	"github.com/gpupool/gpupool/internal/lazyregexp"
 	"github.com/gpupool/gpupool/internal/site/program"
 )
@@ -151,8 +153,8 @@ func (r *Repo) statusError(resp *http.Response) error {
 	case code == "RevisionNotFound":
 		return fmt.Errorf("%s has no branch, tag or commit %s: check its spelling, or leave it out", r.ID, r.Revision)
 	case status == http.StatusUnauthorized || status == http.StatusForbidden || status == http.StatusNotFound:
-		return fmt.Errorf("%s was not found at %s (%s): check the spelling, and for a private or gated model set HF_TOKEN",
-			r.ID, endpointURL(r.env), resp.Status)
+		return TokenError{fmt.Sprintf("%s was not found at %s (%s): check the spelling, and for a private or gated model",
+			r.ID, endpointURL(r.env), resp.Status)}
 	}
 	t := transientError{error: fmt.Errorf("%s answered %s", resp.Request.URL.Host, resp.Status)}
 	retryHeaders := resp.Header.Get("Retry-After")
@@ -166,7 +168,22 @@ func (r *Repo) statusError(resp *http.Response) error {
 }
 
 func (r *Repo) gatedError() error {
-	return fmt.Errorf("%[1]s is gated: accept its terms at %[2]s/%[1]s, create a token at %[2]s/settings/tokens, "+
-		"and run this again after export HF_TOKEN=TOKEN; if the server downloads it, give the model the secret HF_TOKEN",
-		r.ID, endpointURL(r.env))
+	return TokenError{fmt.Sprintf("%[1]s is gated: accept its terms at %[2]s/%[1]s, create a token at %[2]s/settings/tokens, and",
+		r.ID, endpointURL(r.env))}
+}
+
+// TokenError is a refusal by the hub that a token may lift. How to give one depends on who downloads.
+type TokenError struct {
+	opening string // of a sentence that the remedy ends
+}
+
+// Error is worded for a user whose own command downloads.
+func (e TokenError) Error() string {
+	return e.opening + " " + remedy.Remedy{Kind: remedy.HubLogin}.For(remedy.Reader{Role: work.RoleTenant})
+}
+
+// Unattended words the error for the admin of a server that downloads, which sees nothing of the admin's shell.
+func (e TokenError) Unattended(inPod bool) error {
+	how := remedy.Remedy{Kind: remedy.HubSecret}.For(remedy.Reader{Role: work.RoleAdmin, Kubernetes: inPod})
+	return fmt.Errorf("%s %s", e.opening, how)
 }

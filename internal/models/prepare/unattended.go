@@ -3,6 +3,7 @@ package prepare
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -24,6 +25,9 @@ func (j *Job) Run(ctx context.Context) (files modelfile.Info, err error) {
 		j.Programs = engine.Installed()
 	}
 	path, err := j.fetch(ctx)
+	if refusal, ok := errors.AsType[hub.TokenError](err); ok {
+		return files, refusal.Unattended(os.Getenv("KUBERNETES_SERVICE_HOST") != "") // The kubelet sets it in every pod.
+	}
 	if err == nil {
 		files, err = modelfile.Read(path, "", nil)
 	}

@@ -38,7 +38,7 @@ func (s *Serving) Put(ctx context.Context, spec apitype.ModelSpec, caller *work.
 func (s *Serving) Check(ctx context.Context, spec apitype.ModelSpec, caller *work.User) error {
 	all := s.store.all()
 	if old := catalog.Find(all, spec.Name); old != nil && old.FromConfig {
-		return configuredError(spec.Name)
+		return s.store.configuredError(spec.Name)
 	}
 	user, err := s.Machine.resolveUser(spec.User, caller)
 	if err != nil {
@@ -204,7 +204,7 @@ func (s *Serving) change(ctx context.Context, name, cause string, next func(old 
 		case old == nil && cause != catalog.CauseAdd:
 			return unknownModel(name)
 		case old != nil && old.FromConfig && cause != catalog.CauseRestart:
-			return configuredError(name)
+			return s.store.configuredError(name)
 		}
 		def, err := next(old)
 		if err != nil {
@@ -255,7 +255,7 @@ func (s *Serving) Remove(ctx context.Context, name string) error {
 			return work.Conflictf("model %s is the base of adapter %s: remove that first", name, def.Name)
 		}
 		if def.Name == name && def.FromConfig {
-			return configuredError(name)
+			return s.store.configuredError(name)
 		}
 	}
 	return s.store.deleteModel(ctx, name)

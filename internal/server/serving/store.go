@@ -12,6 +12,7 @@ import (
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/engine"
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/core/work/remedy"
 	"github.com/gpupool/gpupool/internal/models/catalog"
 )
 
@@ -78,8 +79,9 @@ func newStored(spec apitype.ModelSpec, user *work.User, old *catalog.Model) cata
 	return def
 }
 
-func configuredError(name string) error {
-	return work.Conflictf("model %s is defined in the server's configuration file: change it there, and send the server SIGHUP", name)
+func (st *store) configuredError(name string) error {
+	how := remedy.Remedy{Kind: remedy.EditSettings, Name: "models"}.For(remedy.Reader{Role: work.RoleAdmin, Kubernetes: st.Remote})
+	return work.Conflictf("model %s is defined in the server's configuration file: %s", name, how)
 }
 
 func (st *store) save(ctx context.Context, def catalog.Model) error {

@@ -17,7 +17,7 @@ type Kind string
 const (
 	TimeLimit      Kind = "time limit"      // give the queued Task a time Limit
 	Requeue        Kind = "requeue"         // submit it again, agreeing to be requeued
-	GiveBack       Kind = "give back"       // request a lease again, agreeing to give it back
+	GiveBack       Kind = "give back"       // request a lease again, agreeing to give it back within Limit
 	Preemptible    Kind = "preemptible"     // submit it again, no longer refusing preemption
 	SmallerRequest Kind = "smaller request" // submit it again with Request
 	AnyGPUModel    Kind = "any GPU model"   // submit it again without naming GPU models
@@ -26,7 +26,6 @@ const (
 
 	GuaranteeModels Kind = "guarantee models" // guarantee the models GPUs; InFile
 	NoFloor         Kind = "no floor"         // turn the models' floor off; InFile
-	HostMemory      Kind = "host memory"      // give the models MiB of each host's memory
 	EditSettings    Kind = "edit settings"    // change the list Name of the configuration, and reload it
 	HubSecret       Kind = "hub secret"       // give a model that the server downloads a Hugging Face token
 	HubLogin        Kind = "hub login"        // give a command that downloads a Hugging Face token
@@ -40,7 +39,6 @@ type Remedy struct {
 	Request *work.Request
 	Name    string
 	GPUs    int
-	MiB     int64
 	InFile  bool // the configuration file defines the models' tenant, so gpupool quota set would be refused
 }
 
@@ -76,6 +74,5 @@ func (r Remedy) For(reader Reader) string {
 		"{request}", request,
 		"{name}", r.Name,
 		"{gpus}", strconv.Itoa(r.GPUs),
-		"{gib}", strconv.FormatInt((r.MiB+1023)/1024, 10),
 	).Replace(text)
 }

@@ -15,7 +15,7 @@ func TestReadersAreToldOnlyWhatTheyCanUse(t *testing.T) {
 	}
 	for kind, row := range table() { // map order is irrelevant: each row stands alone
 		for _, inFile := range []bool{false, row.serverFile != ""} {
-			r := Remedy{Kind: kind, Task: 7, Limit: time.Hour, Request: &work.Request{GPUs: 2}, Name: "x", GPUs: 2, MiB: 1, InFile: inFile}
+			r := Remedy{Kind: kind, Task: 7, Limit: time.Hour, Request: &work.Request{GPUs: 2}, Name: "x", GPUs: 2, InFile: inFile}
 			if r.For(Reader{Role: row.role}) == "" {
 				t.Errorf("%s has no wording for a server", kind)
 			}

@@ -33,7 +33,7 @@ func forTasks() map[Kind]wording {
 		},
 		GiveBack: {
 			role:   work.RoleTenant,
-			server: "requested again with --gives-back, it would start now",
+			server: "requested again with --gives-back --grace {limit}, it would start now",
 		},
 		Preemptible: {
 			role:       work.RoleTenant,
@@ -76,15 +76,10 @@ func forModelsAndSettings() map[Kind]wording {
 			serverFile: "set guarantee_gpus: 0 for the tenant models in the configuration file, and send the server SIGHUP",
 			kubernetes: "turn the models' floor off with {name: models, guarantee_gpus: 0} in the Helm value settings.tenants",
 		},
-		HostMemory: {
-			role:       work.RoleAdmin,
-			server:     "give the models about {gib} GiB of RAM",
-			kubernetes: "give the models about {gib} GiB of RAM on each of their nodes",
-		},
 		EditSettings: {
 			role:       work.RoleAdmin,
 			server:     "change it there, and send the server SIGHUP",
-			kubernetes: "change the Helm value settings.{name}, and upgrade the release",
+			kubernetes: "change it there (the Helm value settings.{name}), and the server reloads it",
 		},
 		HubSecret: {
 			role:   work.RoleAdmin,
