@@ -188,7 +188,7 @@ func TestDailyQuestions(t *testing.T) {
 		answers         []string
 	}{
 		{"Who has which GPU, and how busy is it?", l.token, [2]string{}, []string{"vision", "segmentation", "60 / 80 GiB", "of what is allocated"}},
-		{"When can I get a GPU?", l.ann, [2]string{}, []string{"A GPU for you\nBy ", " at the latest\nSooner if a task ends before its time limit"}},
+		{"When can I get a GPU?", l.ann, [2]string{}, []string{"A GPU for you\nBy ", "\nFrom time limits, as the queue stands now"}},
 		{"Is anyone holding a GPU without using it?", l.token, [2]string{}, []string{"idle for"}},
 		{"Where is my task in the queue, and why does it wait?", l.ann, [2]string{"ablation"}, []string{"Position", "needs 2 whole GPUs"}},
 		{"What is my training printing, and does it use its GPUs?", l.ann, [2]string{"finetune"}, []string{"INFO val_loss=0.900", "% now"}},

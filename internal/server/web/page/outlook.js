@@ -18,7 +18,7 @@ function nextGPUText({ blocked, available, guaranteed, ahead, start, start_by: s
   if (blocked) return ['At your limit', blocked.message];
   if (available) return ['Now', `${count(available, 'GPU')} available`];
   if (guaranteed) return ['Guaranteed', `Borrowers are preempted for you. You would be ${turn}.`];
-  if (startBy) return [`By ${clock(startBy)} at the latest`, `Sooner if a task ends before its time limit, and later if others get ahead. You would be ${turn}.`];
+  if (startBy) return [`By ${clock(startBy)}`, `From time limits, as the queue stands now. Sooner if a task ends early. You would be ${turn}.`];
   if (start) return [`About ${clock(start)}${sooner ? ' or sooner' : ''}`, `in ${timeUntil(start)}, ${turn}`];
   return ['No estimate', `You would be ${turn}. It is not known when enough tasks end.`];
 }
