@@ -18,7 +18,7 @@ func GPUState(g apitype.GPU) string {
 	case g.State == "lent":
 		return "lent by " + k.Text + " until a request needs it"
 	}
-	text := "kept for " + k.Text
+	text := "kept for " + LocalTimes(k.Text)
 	if g.State != "kept" {
 		text = "in the floor of " + k.Text
 	}
@@ -27,6 +27,8 @@ func GPUState(g apitype.GPU) string {
 		text += " until " + Clock(*k.Until, time.Now())
 	case k.For == "task":
 		text += " until it starts"
+	case k.For == "parked":
+		text += " until it wakes or ends"
 	default:
 		text += " until an admin ends their guarantee or pin"
 	}

@@ -24,7 +24,8 @@ const (
 type Claim struct {
 	Floor    *work.Floor
 	BookedBy string
-	Task     *Task     // has a reservation
+	Task     *Task     // has a reservation, or is parked
+	From     work.Time // of a booking that has not begun
 	Until    work.Time // 0 if unknown, or if only an admin ends it
 	Lendable bool      // tasks that agreed to be preempted may borrow it now
 }
@@ -37,7 +38,7 @@ type GPUStates struct {
 
 // GPUStates takes time in proportion to the GPUs that have a claim.
 func (e *Engine) GPUStates() GPUStates {
-	claims := map[int]*Claim{}
+	claims := e.claimsOfLenders()
 	for _, p := range e.pools.all {
 		for _, r := range p.Reservations {
 			for _, g := range gpusOf(r.Parts) {
@@ -59,6 +60,31 @@ func (e *Engine) GPUStates() GPUStates {
 		}
 	}
 	return GPUStates{e, claims}
+}
+
+// claimsOfLenders returns the claims of parked tasks and of coming bookings on the GPUs that they keep from a plain job: one
+// that has only its pool's defaults.
+func (e *Engine) claimsOfLenders() map[int]*Claim {
+	claims := map[int]*Claim{}
+	for _, p := range e.pools.all {
+		plain := &Task{ID: e.LastTask() + 1, Spec: &work.Spec{Class: work.Training, Request: work.Request{GPUs: 1}}, State: work.Queued, pool: p}
+		for _, b := range e.bookings.All() {
+			if b.Pool != p.Name || e.placer.mayUseBooked(plain, b) {
+				continue
+			}
+			for _, g := range e.bookings.GPUs(b) {
+				if other := claims[g]; other == nil || b.From < other.From {
+					claims[g] = &Claim{BookedBy: b.Tenant, From: b.From, Until: b.To, Lendable: true}
+				}
+			}
+		}
+		for _, g := range e.placer.forbiddenLentGPUs(plain) {
+			if e.hostAt(e.gpuAt(g).Host).Pool == p.Name {
+				claims[g] = &Claim{Task: e.leases.parkedTasksByGPU[g][0], Lendable: true}
+			}
+		}
+	}
+	return claims
 }
 
 // Of returns a GPU's state, and its claim if it is kept, lent, or used by models within their floor.

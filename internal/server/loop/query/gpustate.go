@@ -51,6 +51,14 @@ func stateToAPI(states engine.GPUStates, n int, scope Scope) (string, *apitype.K
 		out.For, out.Text = "models", describeModels(claim.Floor.Models, scope)
 	case claim.Task == nil: // Every user may list the bookings.
 		out.For, out.Text = "booking", "a booking of "+claim.BookedBy
+		if claim.From != 0 {
+			out.Text += " from " + claim.From.Text()
+		}
+	case claim.Task.IsParked():
+		out.For, out.Text = "parked", "a parked task"
+		if scope.Includes(claim.Task.Tenant()) {
+			out.Text = fmt.Sprint("parked task ", claim.Task.ID)
+		}
 	case scope.Includes(claim.Task.Tenant()):
 		out.Text = fmt.Sprint("queued task ", claim.Task.ID)
 	}
