@@ -643,6 +643,7 @@ components:
             - models
             - booking
             - task
+            - parked
           type: string
         lendable:
           description: Tasks that agreed to be preempted may borrow it now
@@ -1835,6 +1836,10 @@ components:
           type: string
         held_gpus:
           description: GPUs of their workers
+          format: double
+          type: number
+        host_mib_instead:
+          description: Memory of each host with which held_gpus would suffice, if more would do
           format: double
           type: number
         needed_gpus:

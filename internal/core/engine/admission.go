@@ -51,20 +51,10 @@ func (ad *admission) submit(s *work.Spec, rerunOf []work.TaskID) error {
 		return err
 	}
 	p := ad.pools.byName[s.Pool]
-	if err := cmp.Or(ad.checkQuota(p, s), ad.placer.checkPinned(p, s)); err != nil {
+	if err := cmp.Or(ad.checkQuota(p, s), ad.placer.checkPinned(p, s), ad.checkGrace(s)); err != nil {
 		return err
 	}
 
-	if s.Grace > ad.cfg.MaxGrace {
-		return work.OverLimitf("a grace period of %s would delay preemption for too long: "+
-			"request at most %s, or ask an admin to raise allocation.max_grace",
-			work.FormatDuration(s.Grace), work.FormatDuration(ad.cfg.MaxGrace))
-	}
-	if s.Revocable && s.Grace == 0 && s.LeaseTTL > ad.cfg.MaxGrace {
-		return work.OverLimitf("a preemptible lease without a grace period has its whole TTL of %s to release its GPUs, "+
-			"which is too long: set a grace period of at most %s",
-			work.FormatDuration(s.LeaseTTL), work.FormatDuration(ad.cfg.MaxGrace))
-	}
 	if s.TimeoutRequeues > 0 && s.MaxRuntime == 0 && p.timeLimit(s).MaxRun == 0 {
 		return work.Invalidf("the task has no time limit at which to requeue it: set one with --max-runtime")
 	}
@@ -85,6 +75,28 @@ func (ad *admission) submit(s *work.Spec, rerunOf []work.TaskID) error {
 		return err
 	}
 	ad.accept(p, s, n, rerunOf)
+	return nil
+}
+
+// admits reports whether a variant of a task that was accepted would be accepted now.
+func (ad *admission) admits(s *work.Spec) bool {
+	p := ad.pools.byName[s.Pool]
+	return cmp.Or(s.Validate(), ad.checkFeasible(s), ad.checkQuota(p, s), ad.placer.checkPinned(p, s), ad.checkGrace(s),
+		p.validateTimeLimit(s), ad.checkQueueCapacity(p, s, 1)) == nil
+}
+
+// checkGrace rejects a task that would take too long to leave when it is preempted.
+func (ad *admission) checkGrace(s *work.Spec) error {
+	if s.Grace > ad.cfg.MaxGrace {
+		return work.OverLimitf("a grace period of %s would delay preemption for too long: "+
+			"request at most %s, or ask an admin to raise allocation.max_grace",
+			work.FormatDuration(s.Grace), work.FormatDuration(ad.cfg.MaxGrace))
+	}
+	if s.Revocable && s.Grace == 0 && s.LeaseTTL > ad.cfg.MaxGrace {
+		return work.OverLimitf("a preemptible lease without a grace period has its whole TTL of %s to release its GPUs, "+
+			"which is too long: set a grace period of at most %s",
+			work.FormatDuration(s.LeaseTTL), work.FormatDuration(ad.cfg.MaxGrace))
+	}
 	return nil
 }
 

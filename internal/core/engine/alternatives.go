@@ -5,50 +5,65 @@ import (
 	"slices"
 
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/core/work/remedy"
 )
 
-// alternatives lists smaller requests or other pools with which a queued task would start now.
-func (es *estimator) alternatives(t *Task) (out []string) {
-	p := t.pool
-	if es.placer.whyBlocked(t).Code != "" { // It would not start even with free GPUs.
-		return nil
+// alternatives lists smaller requests or other pools with which a queued task would start now, and what an admin can do
+// for it.
+func (ex *explainer) alternatives(t *Task) Advice {
+	advice := Advice{task: t}
+	if !ex.needsAdvice(t) {
+		return advice
 	}
-	defer es.suspendOwnReservation(t)()
-	unhide := es.placer.hideForbidden(t) // The searches below skip the GPUs that t may not use.
-	defer unhide()
-	r := p.requestOf(t)
-	fits := func(pool string, r work.Request) bool {
-		q := es.placer.query(t)
-		q.Pool = pool
-		q.Request = r
-		return es.cluster.Find(q) != nil
+	offer := func(r remedy.Remedy, pool string, request work.Request) bool {
+		s := *t.Spec
+		s.Pool = pool
+		s.Request = request
+		helps := ex.wouldStartInstead(t, s)
+		if helps {
+			advice.remedies = append(advice.remedies, r)
+		}
+		return helps
 	}
 
-	for _, smaller := range es.smallerRequests(p, t.Tenant(), r) {
-		if fits(p.Name, smaller) {
-			out = append(out, smaller.String()+" would fit now")
+	p := t.pool
+	for _, smaller := range ex.smallerRequests(p, t.Tenant(), t.request()) {
+		if offer(remedy.Remedy{Kind: remedy.SmallerRequest, Request: &smaller}, p.Name, smaller) {
 			break
 		}
 	}
-	if len(r.Models) > 0 {
-		anyModel := r
+	if anyModel := t.Spec.Request; len(anyModel.Models) > 0 {
 		anyModel.Models = nil
-		if fits(p.Name, anyModel) {
-			out = append(out, "it would fit now without the GPU model constraint")
+		offer(remedy.Remedy{Kind: remedy.AnyGPUModel}, p.Name, anyModel)
+	}
+	for _, o := range ex.pools.all {
+		if o != p && o.queue.Len() == 0 && o.checkPriority(t.Spec) == nil {
+			offer(remedy.Remedy{Kind: remedy.OtherPool, Name: o.Name}, o.Name, t.Spec.Request)
 		}
 	}
-	for _, o := range es.pools.all {
-		if o != p && o.queue.Len() == 0 && fits(o.Name, o.requestOf(t)) {
-			out = append(out, "it would fit in pool "+o.Name+" now")
-		}
+	if ex.waitsOnlyForBusyFloor(t) {
+		inFile := ex.quota.Tenant(work.ModelsTenant).Source == work.FromConfig
+		advice.remedies = append(advice.remedies, remedy.Remedy{Kind: remedy.NoFloor, InFile: inFile})
 	}
-	return out
+	return advice
+}
+
+// waitsOnlyForBusyFloor reports whether a task could wait for ever for the models to pause, and would get their GPUs if
+// they had no floor.
+func (ex *explainer) waitsOnlyForBusyFloor(t *Task) bool {
+	p := t.pool
+	if !ex.pools.hasFloor(p) || !p.Floor.Busy || !ex.placer.oversized(t) || ex.whyWaiting(t).obstacle != byFloor {
+		return false
+	}
+	sparesPinned := ex.placer.floorBeside(p, t.request(), true /* onlyUsable */) >= p.Floor.PinnedGPUs
+	ahead, _ := ex.position(t)
+	return sparesPinned && ahead == 0
 }
 
 // smallerRequests lists smaller requests of the same kind, largest first.
 // It halves the gang down to one member, and then that member's GPUs: 2 members of 4 GPUs give 1×4, 1×2 and 1×1. For a
 // request of one GPU or less, it lists the smaller MIG profiles.
-func (es *estimator) smallerRequests(p *pool, tenant string, r work.Request) (out []work.Request) {
+func (ex *explainer) smallerRequests(p *pool, tenant string, r work.Request) (out []work.Request) {
 	multiGPU := r.MemberCount() > 1 || r.GPUs > 1 // no slice can replace several GPUs
 	for n := r.MemberCount() / 2; n >= 1; n /= 2 {
 		reduced := r
@@ -62,13 +77,13 @@ func (es *estimator) smallerRequests(p *pool, tenant string, r work.Request) (ou
 		out = append(out, reduced)
 	}
 
-	requestedMilli := es.cluster.MinMilli(p.Name, r) // in thousandths of a GPU
+	requestedMilli := ex.cluster.MinMilli(p.Name, r) // in thousandths of a GPU
 	if multiGPU || !p.slicesGPUsFor(tenant) || r.NeedsNoGPU() {
 		return out
 	}
 
-	for _, m := range es.cluster.CandidateModels(p.Name, r) {
-		model := es.cluster.ModelAt(m)
+	for _, m := range ex.cluster.CandidateModels(p.Name, r) {
+		model := ex.cluster.ModelAt(m)
 		var smaller []work.Request
 		for _, profile := range model.Profiles {
 			// Take the profiles below both the request and a whole GPU, except for variants such as +me.
@@ -77,7 +92,7 @@ func (es *estimator) smallerRequests(p *pool, tenant string, r work.Request) (ou
 			}
 		}
 		slices.SortStableFunc(smaller, func(a, b work.Request) int {
-			return cmp.Compare(es.cluster.MinMilli(p.Name, b), es.cluster.MinMilli(p.Name, a))
+			return cmp.Compare(ex.cluster.MinMilli(p.Name, b), ex.cluster.MinMilli(p.Name, a))
 		})
 		out = append(out, smaller...)
 	}

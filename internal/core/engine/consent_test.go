@@ -91,9 +91,9 @@ func TestOptionsStartTheTask(t *testing.T) {
 		{"before a booking", func(l floorLab) { l.step(Book{"b", "p", 2, l.now.Add(2 * time.Hour), time.Hour, "b"}) }, 118 * time.Minute},
 		{"beside a parked task", func(l floorLab) { l.job(1, work.Spec{}); l.parkedNotebook() }, 0},
 	} {
-		want, followed := "; with --requeue, it would start now", []work.Spec{agreeing()}
+		want, followed := "; submitted again with --requeue, it would start now", []work.Spec{agreeing()}
 		if c.limit > 0 {
-			want = "; with --time " + work.FormatDuration(c.limit) + " or less, or with --requeue, it would start now"
+			want = " --time " + work.FormatDuration(c.limit) + ")" + want
 			followed = append(followed, work.Spec{MaxRuntime: c.limit})
 		}
 		for _, s := range followed {
@@ -101,7 +101,7 @@ func TestOptionsStartTheTask(t *testing.T) {
 				l := newFloorLab(t, 2, work.Floor{})
 				c.fill(l)
 				for range 20 { // The task is far from the head of its sub-queue.
-					l.says(l.e.StateReason(l.job(1, work.Spec{})).Msg, want)
+					l.says(l.e.ReasonFor(l.job(1, work.Spec{}), work.RoleTenant).Msg, want)
 				}
 				l.pass(l.now.Add(time.Minute))
 				l.expect(work.StateRunning, l.job(1, s))

@@ -196,7 +196,7 @@ func New(cfg Config) *Engine {
 		reserver:   e.reserver,
 	}
 	e.estimator = &estimator{env, e.bookings, e.predictor, e.pools, e.leases, e.placer, e.backfill}
-	e.explainer = &explainer{env, e.inventory, e.quota, e.bookings, e.pools, e.leases, e.taskStore, e.placer, e.backfill, e.estimator}
+	e.explainer = newExplainer(e)
 	e.ttl = &ttlPolicy{
 		step:        st,
 		bookings:    e.bookings,

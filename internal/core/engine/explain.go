@@ -1,7 +1,6 @@
 package engine
 
 import (
-	"cmp"
 	"fmt"
 	"slices"
 	"time"
@@ -9,7 +8,6 @@ import (
 	"github.com/gpupool/gpupool/internal/core/engine/booking"
 	"github.com/gpupool/gpupool/internal/core/engine/inventory"
 	"github.com/gpupool/gpupool/internal/core/engine/quota"
-	"github.com/gpupool/gpupool/internal/core/placement"
 	"github.com/gpupool/gpupool/internal/core/recall"
 	"github.com/gpupool/gpupool/internal/core/work"
 )
@@ -30,6 +28,29 @@ type explainer struct {
 	placer    *placer
 	backfill  *backfill
 	estimator *estimator
+
+	// These are pure methods of components that can emit facts, which the explainer must not hold.
+	admits      func(*work.Spec) bool
+	allClaimed  func(*Task, []*Reservation) bool
+	chooseParts func(*Task, []*Reservation) []work.Part
+}
+
+func newExplainer(e *Engine) *explainer {
+	return &explainer{
+		env:         &e.env,
+		inventory:   e.inventory,
+		quota:       e.quota,
+		bookings:    e.bookings,
+		pools:       e.pools,
+		leases:      e.leases,
+		taskStore:   e.taskStore,
+		placer:      e.placer,
+		backfill:    e.backfill,
+		estimator:   e.estimator,
+		admits:      e.admission.admits,
+		allClaimed:  e.reserver.allClaimed,
+		chooseParts: e.reserver.chooseParts,
+	}
 }
 
 // Explanation describes why a task is in its current state.
@@ -39,7 +60,8 @@ type Explanation struct {
 	Ahead        int           // tasks ahead of it in the queue; only while queued
 	Behind       Behind        // whose tasks those are; only while queued
 	Start        StartEstimate // when it is expected to start; only while queued
-	Suggestions  []string      // what would let it start sooner, in sentences; only while queued
+	Options      Advice        // what would let it start at its present size; only while queued
+	Alternatives Advice        // other ways to start sooner; only while queued
 	BoundCaveat  string        // what can make it miss Start.AtLatest; only while queued
 	Overtaking   string        // which later tasks may start first; only while queued
 	CutShort     string        // which attempt was killed at the end of its grace period, if any
@@ -63,13 +85,15 @@ func (ex *explainer) explain(id work.TaskID) (Explanation, error) {
 
 	switch {
 	case t.IsQueued():
-		x.Reason = ex.whyWaiting(t)
-		if x.Reason.Code == work.WaitGPUs || x.Reason.Code == work.WaitOwnReservation {
+		why := ex.whyWaiting(t)
+		x.Reason = why.Reason
+		x.Options = ex.options(t)
+		if why.obstacle == byRunningTasks && why.Code != work.WaitCPUOrMemory {
 			x.Reason.Msg += ex.suggestPreemption(t)
 		}
 		if t.inQueue {
 			x.Start = ex.estimator.estimateStarts(t.Spec.Pool)[id]
-			x.Suggestions = ex.estimator.alternatives(t)
+			x.Alternatives = ex.alternatives(t)
 			x.Overtaking = ex.describeOvertaking(t)
 			x.Ahead, x.Behind = ex.position(t)
 			x.BoundCaveat = ex.describeBound(t, x)
@@ -101,146 +125,6 @@ func (ex *explainer) explain(id work.TaskID) (Explanation, error) {
 		x.Reason.Msg += ex.unknownStateNote(t.lease)
 	}
 	return x, nil
-}
-
-// whyWaiting explains why a queued task has not been placed, and with which options it would start now.
-func (ex *explainer) whyWaiting(t *Task) work.Reason {
-	reason := ex.firstObstacle(t)
-	if options := ex.optionsToStart(t); options != "" {
-		reason.Msg += "; with " + options + ", it would start now"
-	}
-	return reason
-}
-
-// firstObstacle tests in turn what could keep a task queued, and reports the first that does, with its quantities.
-func (ex *explainer) firstObstacle(t *Task) work.Reason {
-	if t.gated() {
-		return ex.whyGated(t)
-	}
-
-	p := t.pool
-	if reason := ex.placer.whyBlocked(t); reason.Code != "" {
-		return reason
-	}
-	if ex.blockedByLatencyReserve(t) {
-		return work.WaitLatencyReserve.Reasonf("pool %s reserves %g of its %g GPUs for inference and interactive work; "+
-			"other tasks use or have reserved %g, and this task needs %g more",
-			p.Name, p.LatencyReserveGPUs, milliToGPUs(ex.trainingCapacity(p)+t.milliReservedForInference()),
-			milliToGPUs(ex.trainingCommitted(t)), milliToGPUs(ex.minMilli(t)))
-	}
-	if reason := cmp.Or(ex.whyBooked(t), ex.placer.whyFloor(t)); reason.Code != "" {
-		return reason
-	}
-
-	q := ex.placer.query(t)
-	r := q.Request
-	// If there is enough free capacity (cluster.Find), the task may still be barred from it. placer.find repeats the
-	// search without the GPUs that this task may not use.
-	if ex.cluster.Find(q) != nil {
-		if ex.placer.find(t, q) == nil {
-			return work.WaitGPUs.Reasonf("needs %s; the free GPUs belong to parked tasks, and are lent only to tasks that agreed to be requeued", r)
-		}
-		_, reason := ex.placer.choose(t, q)
-		return cmp.Or(reason, work.WaitTurn.Reasonf("it fits now and is next in the queue"))
-	}
-	if reason := ex.whyModelLimitOrHostReserve(t, q); reason.Code != "" {
-		return reason
-	}
-
-	// Search again with the reservations lifted, to see whether another task's reservation is the obstacle.
-	suspended := ex.suspendReservations(p.Reservations)
-	defer ex.reinstateReservations(p, suspended)
-	if parts := ex.cluster.Find(q); parts != nil {
-		isInTheWay := func(x *Reservation) bool { return x.Task != t.ID && x.conflictsWith(parts) }
-		if i := slices.IndexFunc(suspended, isInTheWay); i >= 0 {
-			owner := ex.tasks[suspended[i].Task]
-			return work.WaitTurn.Reasonf("it would fit now, but the free %s are reserved for %s (%s priority%s), and this task might delay it",
-				reservedResources(suspended[i], parts), ex.nameFor(owner, t), owner.Spec.Priority, ex.describeStart(suspended[i]))
-		}
-	}
-
-	reason := ex.cluster.WhyNoFit(p.Name, t.Tenant(), r)
-	if t.GathersGPUs() {
-		reason.Code = work.WaitOwnReservation
-		reason.Msg += "; GPUs are reserved for it as they become free" + ex.describeStart(t.Reservation())
-	}
-	reason.Msg += ex.inventory.UnavailableNote(p.Name)
-	return reason
-}
-
-// reservedResources names what a reservation keeps of parts.
-func reservedResources(r *Reservation, parts []work.Part) string {
-	if r.overlaps(parts) {
-		return "GPUs"
-	}
-	return "CPUs and memory"
-}
-
-// whyModelLimitOrHostReserve explains why a task waits if it is blocked only by a per-model quota limit, or by the CPU
-// and memory that are set aside for GPU tasks. Otherwise it returns the zero Reason.
-func (ex *explainer) whyModelLimitOrHostReserve(t *Task, q placement.Query) work.Reason {
-	unrestricted := placement.Query{Pool: q.Pool, Tenant: q.Tenant, Request: q.Request}
-	restricted := q.HostReserve != nil || len(q.BlockedModels) > 0
-	if !restricted || ex.cluster.Find(unrestricted) == nil {
-		return work.Reason{}
-	}
-	for _, m := range ex.cluster.CandidateModels(q.Pool, q.Request) {
-		if q.BlockedModels[m] {
-			return ex.quota.WhyOverModelLimit(q.Tenant, ex.cluster.ModelAt(m).Key, ex.minMilli(t))
-		}
-	}
-	return work.WaitCPUOrMemory.Reasonf("it needs no GPU, and the free CPU and memory are kept for GPUs: %s of each host (allocation.gpu_host_share)",
-		percent(t.pool.HostShare))
-}
-
-// whyGated explains why a task is kept out of the queue: a hold, a start time or a dependency. An adopted task stands
-// for Kubernetes pods that gpupool did not create.
-func (ex *explainer) whyGated(t *Task) work.Reason {
-	if t.OnHold {
-		// Spec.Hold means that the task was submitted on hold, and not put on hold later.
-		if t.Spec.AdoptedWorkload != "" && t.Spec.Hold {
-			return work.WaitHeld.Reasonf("the pod before it was stopped at a time limit or for idling: to run again, delete this pod, or run gpupool task release %d", t.ID)
-		}
-		if t.Spec.AdoptedWorkload != "" {
-			return work.WaitHeld.Reasonf("not all of its pods are here: some are gone and not yet replaced, or they run in another cluster")
-		}
-		return work.WaitHeld.Reasonf("it is on hold: release it with gpupool task release %d", t.ID)
-	}
-	if t.Deferred {
-		return work.WaitBegin.Reasonf("it is to start no earlier than %s", t.Spec.Begin.Text())
-	}
-	var unfinished []work.TaskID
-	for _, id := range ex.taskStore.dependencies(t) {
-		if o := ex.tasks[id]; o != nil && !o.HasEnded() {
-			unfinished = append(unfinished, id)
-		}
-	}
-	return work.WaitDependencies.Reasonf("it depends on %s", taskList(unfinished, ex.visibleTo(t)))
-}
-
-// whyBooked explains why a task waits if it is blocked only by a booking. Otherwise it returns the zero Reason.
-func (ex *explainer) whyBooked(t *Task) work.Reason {
-	first := slices.IndexFunc(ex.bookings.All(), func(b *booking.Entry) bool {
-		return b.Pool == t.pool.Name && !ex.placer.mayUseBooked(t, b)
-	})
-	if first < 0 || ex.cluster.Find(ex.placer.query(t)) == nil {
-		return work.Reason{}
-	}
-
-	// The task fits with the booked GPUs. The booking is the obstacle only if it does not fit without them, so hide
-	// them from the search until this function returns.
-	defer ex.hideFromPlacement(ex.placer.bookedGPUs(t))()
-	if ex.cluster.Find(ex.placer.query(t)) != nil {
-		return work.Reason{}
-	}
-
-	b := ex.bookings.All()[first]
-	reason := work.WaitOtherTenantBooking.Reasonf("%s booked by %s from %s to %s",
-		gpusAre(b.GPUs), b.Tenant, b.From.Text(), b.To.Text())
-	if ex.now < b.From {
-		reason.Msg += ", and this task might still be running then"
-	}
-	return reason
 }
 
 func (ex *explainer) whyParked(t *Task) work.Reason {
@@ -331,6 +215,7 @@ func (ex *explainer) suggestPreemption(t *Task) string {
 	if own := t.Reservation(); own != nil && !own.preempts() {
 		defer ex.suspendOwnReservation(t)()
 	}
+	defer ex.placer.hideForbidden(t)()
 	q := ex.placer.query(t)
 	// Setting RestartAs makes the search find a new place for the victim.
 	asMigration := func(o work.Owner) (recall.Candidate, bool) {

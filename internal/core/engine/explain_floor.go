@@ -2,14 +2,13 @@ package engine
 
 import (
 	"fmt"
-	"slices"
 
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
 // describeOversized says what happens to a task that cannot fit beside the floor, or returns "" for any other.
 func (pl *placer) describeOversized(t *Task) string {
-	if !pl.oversized(t) {
+	if !pl.oversized(t) || !pl.cluster.Feasible(t.pool.Name, t.request(), true /* onlyUsable */) {
 		return ""
 	}
 	outcome := "it is not preempted for them, so requests that need its GPUs are refused until it ends"
@@ -22,32 +21,27 @@ func (pl *placer) describeOversized(t *Task) string {
 		outcome = "the floor is guaranteed, so it is preempted when a request needs its GPUs"
 	}
 	if t.pool.Floor.Busy {
-		outcome += "; they have had no such pause lately, so it may wait until an admin stops their traffic, or runs " +
-			"gpupool quota set models --guarantee 0"
+		outcome += "; they have had no such pause lately, so it may wait until an admin stops their traffic or turns their floor off"
 	}
 	return fmt.Sprintf("it does not fit beside the models' floor of %d GPU(s), and starts once the models are idle %s; %s",
 		len(pl.floorGPUs(t.pool)), quiet, outcome)
 }
 
-// whyFloor explains why a task waits if it would fit but for the floor. Otherwise it returns the zero Reason.
+// whyFloor describes the floor to a task that would fit without it.
 func (pl *placer) whyFloor(t *Task) work.Reason {
-	kept := pl.keptFrom(t, t.pool)
-	if len(kept) == 0 || pl.find(t, pl.query(t)) != nil {
-		return work.Reason{}
+	p, kept := t.pool, pl.keptFrom(t, t.pool)
+	reason := work.WaitGPUs.Reasonf("%s kept for models (their floor; see gpupool gpus)", gpusAre(kept))
+	switch {
+	case pl.oversized(t): // It need not opt in to borrowing; describeOversized says when it starts.
+	case t.inQueue && p.queue.Ahead(p.queue.SubQueue(t.subQueueKey), t.item, pl.pools.rank(p)) >= len(kept):
+		reason.Msg = "other tasks are ahead of it for the next free GPUs; " + reason.Msg
+	case p.Floor.PinnedGPUs >= len(kept):
+		reason.Msg += "; pinned models never lend them"
+	case pl.mayBorrowFloor(t):
+		reason.Msg += "; once they have been unused for 2h, this task can borrow them"
+	default:
+		reason.Msg += "; once unused for 2h, they are lent to tasks that agreed to be requeued and stop within " +
+			work.FormatDuration(pl.borrowerGrace())
 	}
-	if plan, ok := pl.fitWithout(t, func(l *Lease) bool { return l.task.IsModelWorker() }); !ok || !anyGPU(plan.Parts, func(g int) bool { return slices.Contains(kept, g) }) {
-		return work.Reason{}
-	}
-	if pl.oversized(t) { // It need not opt in to borrowing; describeOversized says when it starts.
-		return work.WaitGPUs.Reasonf("needs %s, and %s kept for models (their floor; see gpupool gpus)", t.request(), gpusAre(kept))
-	}
-	if p := t.pool; t.inQueue && p.queue.Ahead(p.queue.SubQueue(t.subQueueKey), t.item, pl.pools.rank(p)) >= len(kept) {
-		return work.WaitGPUs.Reasonf("needs %s, and other tasks are ahead of it for the next free GPUs", t.request())
-	}
-	remedy := "a task with " + t.requeueOption() + " and a grace period of at most " + work.FormatDuration(pl.borrowerGrace())
-	if pl.mayBorrowFloor(t) {
-		remedy = "this task"
-	}
-	return work.WaitGPUs.Reasonf("needs %s, and %s kept for models (their floor; see gpupool gpus); once they have been unused for 2h, "+
-		"%s can borrow them", t.request(), gpusAre(kept), remedy)
+	return reason
 }

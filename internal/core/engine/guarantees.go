@@ -35,16 +35,9 @@ func (gu *guarantees) whyForbidden(t *Task, parts []work.Part) work.Reason {
 	if reason == "" {
 		return work.Reason{}
 	}
-	remedy := "without --no-preempt it could borrow them"
-	switch {
-	case t.Spec.IsExternalLease():
-		remedy = "with --gives-back it could borrow them"
-	case t.Spec.AdoptedWorkload != "": // The task stands for Kubernetes pods that gpupool did not create.
-		remedy = "pods that a controller recreates, such as a Job's, could borrow them"
-	}
 	return work.WaitGuarantee.Reasonf("it cannot be preempted, so it may use only its tenant's guaranteed quota (%g GPUs) and "+
-		"GPUs that are guaranteed to no one; %s; %s",
-		milliToGPUs(gu.quota.Guarantee(t.Tenant())), reason, remedy)
+		"GPUs that are guaranteed to no one; %s",
+		milliToGPUs(gu.quota.Guarantee(t.Tenant())), reason)
 }
 
 // whyForbiddenBySize is whyForbidden for a task that has no placement yet, using only its size. It skips the check if

@@ -159,7 +159,7 @@ func (ex *explainer) describeOvertaking(t *Task) string {
 		return ""
 	case own != nil && len(gpusOf(own.Parts)) > 0:
 		return "it gets the next GPUs; a later task may use one meanwhile only if it is expected to end in time, or agreed to be requeued"
-	case ex.placer.whyBlocked(t).Code != "":
+	case ex.placer.whyBlocked(t).Code != "" || !ex.cluster.Feasible(t.pool.Name, t.request(), true /* onlyUsable */):
 		return "later tasks may pass it while it is blocked"
 	case len(ex.placer.keptFrom(t, t.pool)) > ex.placer.floorBeside(t.pool, t.request(), true /* onlyUsable */):
 		return "later tasks may pass it: nothing is reserved for it while the models keep GPUs that it needs"

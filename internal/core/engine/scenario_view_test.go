@@ -272,14 +272,14 @@ func (s *scenario) view(t *testing.T, d *datadriven.TestData) string {
 		if err != nil {
 			return fmt.Sprintln("!", err)
 		}
-		fmt.Fprintf(&b, "%s, %d ahead [%s]: %s\n", x.Task.State, x.Ahead, x.Reason.Code, x.Reason.Msg)
+		fmt.Fprintf(&b, "%s, %d ahead [%s]: %s\n", x.Task.State, x.Ahead, x.Reason.Code, x.Options.After(x.Reason, work.RoleTenant).Msg)
 		if x.PoolFallback != "" {
 			fmt.Fprintln(&b, x.PoolFallback)
 		}
 		if x.Faults != "" {
 			fmt.Fprintln(&b, x.Faults)
 		}
-		for _, w := range x.Suggestions {
+		for _, w := range x.Alternatives.For(work.RoleTenant) {
 			fmt.Fprintln(&b, "sooner:", w)
 		}
 	case "starts": // TASK: its estimated start

@@ -206,7 +206,7 @@ func (n *tenancy) checkReason(t *Task) {
 		return
 	}
 	holds, tenant := true, n.e.quota.Tenant(t.Spec.Tenant)
-	why := n.e.explainer.whyWaiting
+	why := n.e.StateReason
 	if t.State == work.Parked {
 		why = n.e.explainer.whyParked
 	}

@@ -159,12 +159,20 @@ func (e *Engine) Throttled(pool string) int {
 	return all
 }
 
-// StateReason is the reason for a task's state. It is cheaper than Explain, for lists.
+// StateReason is the reason for a task's state, without advice. It is cheaper than Explain, for lists.
 func (e *Engine) StateReason(t *Task) work.Reason {
 	if t.IsQueued() {
-		return e.explainer.whyWaiting(t)
+		return e.explainer.whyWaiting(t).Reason
 	}
 	return t.Reason
+}
+
+// ReasonFor is StateReason, followed by the options that a reader with that role has to start the task.
+func (e *Engine) ReasonFor(t *Task, role work.Role) work.Reason {
+	if !role.AtLeast(work.RoleTenant) { // It has none, so spare the searches.
+		return e.StateReason(t)
+	}
+	return e.explainer.options(t).After(e.StateReason(t), role)
 }
 
 // WhyBlocked is the limit that keeps an eligible task from starting, if any. It costs no placement search.

@@ -60,7 +60,11 @@ func (c caller) seesAllTenants() bool { return c.Tenant == "" && c.Role != "" &&
 func (c caller) owns(tenant string) bool { return c.scope().Includes(tenant) }
 
 func (c caller) scope() query.Scope {
-	return query.Scope{All: c.seesAllTenants(), Tenant: c.Tenant, LocalUser: c.User != nil}
+	scope := query.Scope{All: c.seesAllTenants(), Tenant: c.Tenant, LocalUser: c.User != nil}
+	if !c.readOnly {
+		scope.Role = c.Role
+	}
+	return scope
 }
 
 func scopeOf(ctx context.Context) query.Scope { return callerFrom(ctx).scope() }

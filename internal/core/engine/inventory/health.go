@@ -182,7 +182,7 @@ func (inv *Inventory) OutOfServiceReason(n int) string {
 // UnavailableNote is a suffix for explanations that counts a pool's quarantined and cordoned GPUs.
 func (inv *Inventory) UnavailableNote(pool string) string {
 	quarantined, cordoned := 0, 0
-	var occupied []int
+	var occupied, explained []int
 	for g := range inv.health { // map order is irrelevant: it only counts
 		switch x := inv.cluster.GPUs[g]; {
 		case inv.cluster.Hosts[x.Host].Pool != pool:
@@ -190,6 +190,9 @@ func (inv *Inventory) UnavailableNote(pool string) string {
 			quarantined++
 		case x.Health.OutOfService() && x.Health != gpu.HealthBroken:
 			cordoned++
+			if v := inv.health[g].OperatorVerdict; v != nil && v.Reason != "" {
+				explained = append(explained, g)
+			}
 			if inv.ForeignMiB(g) > 0 {
 				occupied = append(occupied, g)
 			}
@@ -201,6 +204,10 @@ func (inv *Inventory) UnavailableNote(pool string) string {
 	}
 	if cordoned > 0 {
 		note += "; " + strconv.Itoa(cordoned) + " GPU(s) are cordoned or drained (gpupool gpus)"
+	}
+	if explained != nil {
+		n := slices.Min(explained)
+		note += fmt.Sprintf(", GPU %d for %q", n, inv.health[n].OperatorVerdict.Reason)
 	}
 	if occupied != nil {
 		n := slices.Min(occupied)

@@ -84,6 +84,9 @@ func (r Reader) PendingReasons(ids []work.TaskID) map[work.TaskID]string {
 		if at := explanation.Start.Likely; at != 0 && at != math.MaxInt64 { // The estimate is known and finite.
 			text += "; expected to start at " + at.Std().Format("15:04 MST on 2 January")
 		}
+		for _, option := range explanation.Options.For(work.RoleTenant) {
+			text += "; " + option
+		}
 		out[id] = text
 	}
 	return out
@@ -134,7 +137,7 @@ func (r Reader) NeedsCapacity(id work.TaskID) bool {
 		work.WaitOwnReservation,
 		work.WaitGuarantee,
 	}
-	return slices.Contains(capacityCodes, r.whyQueued(id).Code)
+	return slices.Contains(capacityCodes, r.whyQueued(Scope{}, id).Code)
 }
 
 // QueuedWorkers returns what each queued model worker requires of a new host.

@@ -2,7 +2,6 @@ package query
 
 import (
 	"fmt"
-	"slices"
 
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/engine"
@@ -25,12 +24,14 @@ func (r Reader) Explain(scope Scope, id work.TaskID) (out apitype.Explanation, e
 		return out, err
 	}
 	t := explained.Task
+	explained.Reason = explained.Options.After(explained.Reason, scope.Role)
 	out = apitype.Explanation{
 		Task:    st.taskToAPI(t),
 		Code:    string(explained.Reason.Code),
 		Message: explained.Reason.Msg,
 		Ahead:   explained.Ahead,
 		Behind:  describeBehind(scope, explained),
+		Sooner:  explained.Alternatives.For(scope.Role),
 	}
 	out.Task.Reason = reasonToAPI(explained.Reason)
 	out.Actions = actionNames(st.Allowed(t))
@@ -123,7 +124,6 @@ func (st *State) addQueueDetails(out *apitype.Explanation, explained engine.Expl
 		return
 	}
 	setExpectedStart(&out.Task, explained.Start)
-	out.Sooner = slices.Clone(explained.Suggestions) // suggestions for starting sooner
 	if r := explained.Task.Reservation(); explained.Task.GathersGPUs() {
 		out.Reservation = &apitype.Reservation{
 			At:       knownTime(r.ExpectedAt(st.Now())),

@@ -18,9 +18,9 @@ import (
 )
 
 var (
-	admin = Scope{All: true}
-	ann   = Scope{Tenant: "ann"}
-	bob   = Scope{Tenant: "bob"}
+	admin = Scope{All: true, Role: work.RoleAdmin}
+	ann   = Scope{Tenant: "ann", Role: work.RoleTenant}
+	bob   = Scope{Tenant: "bob", Role: work.RoleTenant}
 	// localBob is bob as a Unix user of the server's machine.
 	localBob = Scope{Tenant: "bob", LocalUser: true}
 )

@@ -59,7 +59,7 @@ func (r Reader) Overview(scope Scope, f OverviewFilter) apitype.TaskOverview {
 	for i, row := range out.Queued.Rows {
 		queued[i] = row.Task
 	}
-	r.addForecasts(queued)
+	r.addForecasts(scope, queued)
 	for i, t := range queued {
 		out.Queued.Rows[i].Task = t
 	}
@@ -96,7 +96,7 @@ func (r Reader) foldTasks(scope Scope, f OverviewFilter) apitype.TaskOverview {
 			queued.add(t, cmp.Or(int64(positions[pool][t.ID]), math.MaxInt64), fold)
 		}
 	}
-	return apitype.TaskOverview{Running: st.headOf(running, f.Limit), Queued: st.headOf(queued, f.Limit), Ended: st.headOf(ended, f.Limit)}
+	return apitype.TaskOverview{Running: st.headOf(scope, running, f.Limit), Queued: st.headOf(scope, queued, f.Limit), Ended: st.headOf(scope, ended, f.Limit)}
 }
 
 // selector returns a function that reports whether a task is visible and matches the filter.
@@ -126,7 +126,7 @@ func hasWords(t *engine.Task, words []string, own bool) bool {
 	return !slices.ContainsFunc(words, func(word string) bool { return !strings.Contains(text, word) })
 }
 
-func (st *State) headOf(l *foldedList, limit int) apitype.TaskRows {
+func (st *State) headOf(scope Scope, l *foldedList, limit int) apitype.TaskRows {
 	slices.SortFunc(l.rows, func(a, b foldedRow) int {
 		return cmp.Or(cmp.Compare(a.order, b.order), cmp.Compare(a.first.ID, b.first.ID))
 	})
@@ -136,7 +136,7 @@ func (st *State) headOf(l *foldedList, limit int) apitype.TaskRows {
 	}
 	out := apitype.TaskRows{Rows: []apitype.TaskRow{}, Tasks: l.tasks, More: len(l.rows) - len(head)}
 	progress := map[work.TaskID]*apitype.Progress{}
-	for i, task := range st.taskList(head) {
+	for i, task := range st.taskList(scope, head) {
 		array := head[i].Array
 		if array != 0 && progress[array] == nil {
 			progress[array] = st.arrayProgress(head[i])

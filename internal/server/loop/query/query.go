@@ -69,6 +69,8 @@ type Scope struct {
 
 	WholeQueue bool // it sees the size, state and times of other tenants' unfinished tasks
 
+	Role work.Role // decides which remedies it is told of; empty if it may change nothing
+
 	Models []string // those that the caller may know of; only queries of GPUs need it
 }
 

@@ -39,7 +39,7 @@ func (r Reader) Tasks(scope Scope, f TaskFilter, cursor uint64, limit int) []api
 	slices.Sort(f.ID)
 	tasks := r.findTasks(scope, f, cursor, limit)
 	if !f.Brief {
-		r.addForecasts(tasks[:min(len(tasks), limit)])
+		r.addForecasts(scope, tasks[:min(len(tasks), limit)])
 	}
 	for i, t := range tasks {
 		if !scope.Includes(t.Tenant) {
@@ -65,7 +65,7 @@ func (r Reader) findTasks(scope Scope, f TaskFilter, cursor uint64, limit int) [
 			break
 		}
 	}
-	return st.taskList(found)
+	return st.taskList(scope, found)
 }
 
 // afterCursor yields the tasks from the start of a page, in the filter's order. It does not scan earlier pages.
@@ -87,7 +87,7 @@ func idBefore(id uint64) work.TaskID { return work.TaskID(max(id, 1) - 1) }
 
 // taskList converts tasks and adds their queue positions. It fills in only those pending reasons that need no placement
 // search.
-func (st *State) taskList(tasks []*engine.Task) []apitype.Task {
+func (st *State) taskList(scope Scope, tasks []*engine.Task) []apitype.Task {
 	out := make([]apitype.Task, len(tasks))
 	positions := map[string]map[work.TaskID]int{}
 	for i, t := range tasks {
@@ -107,7 +107,7 @@ func (st *State) taskList(tasks []*engine.Task) []apitype.Task {
 			}
 		case !t.IsQueued(): // It keeps its stored reason.
 		case t.OnHold || t.Deferred || i < maxExplained: // A hold or a future start time is cheap to explain.
-			out[i].Reason = reasonToAPI(st.StateReason(t))
+			out[i].Reason = reasonToAPI(st.ReasonFor(t, scope.Role))
 		default: // Listing its dependencies would cost a scan of them.
 			out[i].Reason = apitype.Reason{
 				Code:    string(work.WaitDependencies),
@@ -188,7 +188,7 @@ func parseStates(filter []string) map[work.State]bool {
 
 // addForecasts adds the expected start to the eligible tasks, and a detailed reason to the first maxExplained of them.
 // It takes the lock separately for each costly step, so that commits can proceed in between.
-func (r Reader) addForecasts(tasks []apitype.Task) {
+func (r Reader) addForecasts(scope Scope, tasks []apitype.Task) {
 	starts := map[string]map[work.TaskID]engine.StartEstimate{}
 	eligible := 0
 	for i := range tasks {
@@ -198,7 +198,7 @@ func (r Reader) addForecasts(tasks []apitype.Task) {
 		}
 		eligible++
 		if eligible <= maxExplained {
-			if why := r.whyQueued(work.TaskID(t.ID)); why.Code != "" {
+			if why := r.whyQueued(scope, work.TaskID(t.ID)); why.Code != "" {
 				t.Reason = reasonToAPI(why)
 			}
 		}
@@ -210,11 +210,11 @@ func (r Reader) addForecasts(tasks []apitype.Task) {
 }
 
 // whyQueued returns the reason why a task has not started, or the zero value if it is not queued.
-func (r Reader) whyQueued(id work.TaskID) work.Reason {
+func (r Reader) whyQueued(scope Scope, id work.TaskID) work.Reason {
 	st := r.lock()
 	defer st.Unlock()
 	if t := st.Task(id); t != nil && t.IsQueued() {
-		return st.StateReason(t)
+		return st.ReasonFor(t, scope.Role)
 	}
 	return work.Reason{}
 }

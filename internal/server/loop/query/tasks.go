@@ -75,7 +75,7 @@ func (r Reader) Task(scope Scope, id work.TaskID) (apitype.Task, error) {
 	if err != nil {
 		return apitype.Task{}, err
 	}
-	out := st.taskWithReason(t)
+	out := st.taskWithReason(t, scope.Role)
 	if t.Eligible() {
 		setExpectedStart(&out, st.EstimateStarts(t.Spec.Pool)[id])
 	}
@@ -106,7 +106,7 @@ func (st *State) Submitted(id work.TaskID) Submitted {
 // submittedTask converts a new task. For an array, it reports whether any task that was placed immediately is on a
 // borrowed GPU.
 func (st *State) submittedTask(first *engine.Task) apitype.Task {
-	out := st.taskWithReason(first)
+	out := st.taskWithReason(first, work.RoleTenant)
 	out.Notice = st.DescribeOversized(first)
 	for t := range st.TasksAfter(first.ID) {
 		if out.Borrowed != "" || t.Array != first.ID || t.Lease() == nil {
@@ -120,10 +120,10 @@ func (st *State) submittedTask(first *engine.Task) apitype.Task {
 }
 
 // taskWithReason converts a task, and adds the reason why it is queued.
-func (st *State) taskWithReason(t *engine.Task) apitype.Task {
+func (st *State) taskWithReason(t *engine.Task, reader work.Role) apitype.Task {
 	out := st.taskToAPI(t)
 	if t.IsQueued() {
-		out.Reason = reasonToAPI(st.StateReason(t))
+		out.Reason = reasonToAPI(st.ReasonFor(t, reader))
 	}
 	out.Borrowed = st.DescribeBorrowing(t)
 	return out

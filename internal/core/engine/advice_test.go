@@ -1,0 +1,245 @@
+package engine
+
+import (
+	"bytes"
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/gpupool/gpupool/internal/core/gpu"
+	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/core/work/remedy"
+	"github.com/gpupool/gpupool/internal/site/hosttest"
+)
+
+// advisedPool is a full pool whose users do what they are told, each in a copy of it.
+type advisedPool struct {
+	fullPool
+	t    *testing.T
+	seed uint64
+	met  map[string]int
+}
+
+func newAdvisedPool(t *testing.T, seed uint64, met map[string]int) advisedPool {
+	a := advisedPool{newFullPool(seed, nil), t, seed, met}
+	a.e.Follow(nil)
+	if seed%3 == 0 {
+		main := a.e.pools.all[0].Pool
+		main.Hosts = []string{"h*"}
+		a.step(SetPools{[]work.Pool{main, {Name: "spare", Hosts: []string{"spare"}, Mode: work.Dynamic, OnKubernetes: a.hasPods}}})
+		host := gpu.HostInfo{Name: "spare", CPUMilli: 16000, MemMiB: 1 << 20, GPUs: []gpu.GPUInfo{{ID: "s", Model: "T4"}}}
+		a.step(Inventory{Site: "other", Hosts: []gpu.HostInfo{host}})
+	}
+	if seed%4 < 2 {
+		a.step(SetTenant{work.Tenant{Name: "c", GuaranteeGPUs: 4, LimitGPUs: 6}})
+	}
+	if seed%5 < 2 {
+		floor := work.Floor{GPUs: 2, Needed: a.rng.IntN(3), Busy: seed%2 == 0, Request: work.Request{GPUs: 1}}
+		a.step(FloorSet{"p", &floor})
+		a.try(func() {
+			a.submit(work.Spec{Tenant: "a", Priority: work.Normal, Request: work.Request{GPUs: 7}}, time.Hour)
+		})
+	}
+	if seed%8 == 4 { // It needs some of c's guarantee.
+		a.submit(work.Spec{Tenant: "b", Priority: work.Normal, Request: work.Request{GPUs: 5}, Elastic: work.Elastic{NoPreempt: true}}, time.Hour)
+	}
+	if seed%16 == 8 { // A borrower has just started when c claims its guarantee.
+		a.submit(work.Spec{Tenant: "b", Priority: work.Normal, Request: work.Request{GPUs: 6}}, time.Hour)
+		a.submit(work.Spec{Tenant: "c", Priority: work.Normal, Request: work.Request{GPUs: 4}}, time.Hour)
+	}
+	return a
+}
+
+// disturb adds what fullPool.act draws too seldom: lasting cordons, near bookings, parked tasks, leases, and claims to
+// a guarantee.
+func (a advisedPool) disturb() {
+	switch r := a.rng; r.IntN(16) {
+	case 0:
+		a.step(SetGPUVerdict{GPU: r.IntN(4), Action: pickOf(r, "", gpu.VerdictCordon, gpu.VerdictCordon), By: "an admin"})
+	case 1:
+		a.step(Book{pickOf(r, "a", "b"), "p", 1 + r.IntN(2), a.now.Add(a.minutes(600)), time.Hour, "its owner"})
+	case 2:
+		s := work.Spec{Tenant: "b", Class: work.Interactive, Request: work.Request{GPUs: 1}}
+		s.OnIdle = work.IdlePark
+		a.step(Park{a.submit(s, 99*time.Hour), "its owner"})
+	case 3:
+		a.step(Submit{work.Spec{Tenant: "a", Pool: "p", Priority: work.Normal, Request: work.Request{GPUs: 1}, LeaseTTL: time.Minute}})
+	case 4, 5:
+		s := work.Spec{Tenant: "a", Priority: work.Normal, Request: work.Request{GPUs: 2}}
+		s.NoPreempt = r.IntN(2) == 0
+		a.submit(s, time.Hour)
+		a.submit(work.Spec{Tenant: "c", Priority: work.Normal, Request: work.Request{GPUs: 2}}, 10*time.Minute)
+	}
+}
+
+func (a advisedPool) snapshot() []byte {
+	state, err := a.e.Snapshot()
+	if err != nil {
+		a.t.Fatal(err)
+	}
+	return state
+}
+
+func (a advisedPool) copyOf(state []byte) *harness {
+	e, err := Restore(a.e.cfg, state)
+	if err != nil {
+		a.t.Fatal(err)
+	}
+	e.recoveryGraceEnd = 0
+	return &harness{e: e, now: a.now, runs: maps.Clone(a.runs), ends: maps.Clone(a.ends), started: map[work.TaskID]work.Time{}}
+}
+
+// follow applies a remedy as its wording says, and returns the task that should start.
+func (m *harness) follow(t *Task, r remedy.Remedy) work.TaskID {
+	s := *t.Spec
+	switch r.Kind {
+	case remedy.TimeLimit:
+		m.step(ChangeSpec{Task: r.Task, MaxRuntime: &r.Limit})
+		return t.ID
+	case remedy.Release:
+		m.step(Hold{Task: r.Task})
+		return t.ID
+	case remedy.NoFloor:
+		m.step(SetTenant{work.Tenant{Name: work.ModelsTenant, ZeroGuarantee: true}})
+		m.cancelAll((*Task).IsModelWorker) // The endpoint drains them between two requests.
+		return t.ID
+	case remedy.Requeue:
+		s.Requeue = new(true)
+	case remedy.GiveBack:
+		s.Revocable = true
+		s.Grace = r.Limit
+	case remedy.Preemptible:
+		s.NoPreempt = false
+	case remedy.SmallerRequest:
+		s.Request = *r.Request
+	case remedy.AnyGPUModel:
+		s.Request.Models = nil
+	case remedy.OtherPool:
+		s.Pool = r.Name
+	}
+	m.step(Cancel{Task: t.ID})
+	return m.step(Submit{s})
+}
+
+func (m *harness) cancelAll(matches func(*Task) bool) {
+	for _, t := range slices.DeleteFunc(m.e.Tasks(), func(t *Task) bool { return t.HasEnded() || !matches(t) }) {
+		m.step(Cancel{Task: t.ID})
+	}
+}
+
+// remove takes away what a task was told that it waits for.
+func (m *harness) remove(t *Task, why cause) {
+	switch why.obstacle {
+	case byNothing:
+		m.e.pools.requestPassInAllPools()
+		m.step(Tick{})
+	case byGate:
+		m.step(Hold{Task: t.ID})
+	case byLimit:
+		for _, tenant := range m.e.Tenants() {
+			if (tenant.Name == t.Tenant()) == (why.Code == work.WaitLimit) {
+				m.step(SetTenant{work.Tenant{Name: tenant.Name}})
+			}
+		}
+	case byBooking:
+		for _, b := range m.e.Bookings() {
+			if strings.Contains(why.Msg, b.From.Text()+" to "+b.To.Text()) {
+				m.step(Unbook{ID: b.ID})
+			}
+		}
+	case byParkedTask:
+		m.cancelAll((*Task).IsParked)
+	case byReservation: // The next task would inherit the reservation.
+		m.cancelAll(func(o *Task) bool { return o.ID != t.ID && o.inQueue })
+	case byFloor:
+		m.step(FloorSet{Pool: "p"})
+	case byMinRuntime:
+		m.pass(t.QueuedAt.Add(testMinRuntime + time.Second))
+		m.step(Tick{})
+	case byHardware:
+		for _, g := range m.e.GPUs() {
+			m.step(SetGPUVerdict{GPU: g.Number, By: "an admin"})
+		}
+	case byRunningTasks:
+		m.cancelAll(func(o *Task) bool { return o.ID != t.ID })
+		m.pass(m.now.Add(testGrace))
+	}
+}
+
+func (a advisedPool) tryAllAdvice() {
+	state := a.snapshot()
+	adviser := a.copyOf(state).e // A copy lacks the cached predictions, so the advice must come from one too.
+	for _, t := range adviser.Tasks() {
+		if t.IsQueued() && !t.IsModelWorker() {
+			a.tryAdvice(adviser, t, state)
+			_, _ = a.e.Explain(t.ID) // This must change no later decision.
+		}
+	}
+}
+
+func (a advisedPool) tryAdvice(adviser *Engine, t *Task, state []byte) {
+	x, _ := adviser.Explain(t.ID)
+	told := fmt.Sprintf("seed %d at %s: task %d (%s) is told %q", a.seed, a.now.Text(), t.ID, t.request(), x.Reason.Msg)
+	for _, r := range slices.Concat(x.Options.remedies, x.Alternatives.remedies) {
+		a.met["remedy: "+string(r.Kind)]++
+		m := a.copyOf(state)
+		switch after := m.e.tasks[m.follow(t, r)]; {
+		case m.err != nil:
+			a.t.Errorf("%s; the remedy %q is refused: %v", told, r.Kind, m.err)
+		case r.Kind == remedy.Release && !after.gated():
+		case after.IsQueued():
+			a.t.Errorf("%s; after the remedy %q it still waits: %s", told, r.Kind, m.e.StateReason(after).Msg)
+		}
+	}
+	shown := x.Alternatives.After(x.Options.After(x.Reason, work.RoleAdmin), work.RoleAdmin).Msg
+	if t.Spec.AdoptedWorkload != "" && strings.Contains(shown, "--") {
+		a.t.Errorf("seed %d: a pod is told of a flag: %s", a.seed, shown)
+	}
+
+	why, m := adviser.explainer.whyWaiting(t), a.copyOf(state)
+	a.met["cause: "+string(why.obstacle)]++
+	m.remove(t, why)
+	if after := m.e.tasks[t.ID]; after.IsQueued() && m.e.StateReason(after) == why.Reason {
+		a.t.Errorf("%s, and the same without that cause (%s)", told, why.obstacle)
+	}
+}
+
+// play draws a day or so, inspects the pool now and then, and returns its last state.
+func (a advisedPool) play(inspect func(advisedPool)) []byte {
+	for i := 0; i < 60 && a.err == nil; i++ {
+		if i%8 == 0 {
+			a.step(Tick{})
+			inspect(a)
+		}
+		a.pass(a.now.Add(pickOf(a.rng, time.Second, a.minutes(10), a.minutes(60))))
+		a.try(a.disturb)
+		a.act()
+	}
+	if err := cmp.Or(a.err, a.e.Check()); err != nil {
+		a.t.Errorf("seed %d: %v", a.seed, err)
+	}
+	return a.snapshot()
+}
+
+// TestAdviceWorks follows every remedy that a waiting task is shown, and removes every cause that it is told of.
+func TestAdviceWorks(t *testing.T) {
+	hosttest.Long(t)
+	t.Parallel()
+	met := map[string]int{}
+	for seed := range uint64(max(hosttest.Scaled(t, 200), 40)) { // Fewer do not meet every kind.
+		explained := newAdvisedPool(t, *firstLab+seed, met).play(advisedPool.tryAllAdvice)
+		if !bytes.Equal(explained, newAdvisedPool(t, *firstLab+seed, nil).play(func(advisedPool) {})) {
+			t.Errorf("seed %d: explaining changed a decision", *firstLab+seed)
+		}
+	}
+	t.Log(met)
+	delete(met, "cause: "+string(byNothing)) // It is rare, and the scheduler would do better without it.
+	const remedies, causes = 9, 9
+	if len(met) != remedies+causes {
+		t.Errorf("want %d kinds of remedy and %d of cause, and met %q", remedies, causes, slices.Sorted(maps.Keys(met)))
+	}
+}

@@ -1,0 +1,137 @@
+package engine
+
+import (
+	"slices"
+
+	"github.com/gpupool/gpupool/internal/core/work"
+)
+
+// Bookings, parked tasks, reservations and the models' floor keep GPUs from a task although no job runs on them. Such a
+// claim is blamed only if lifting it lets the task fit, and if it does not fit otherwise.
+
+// claimSearch repeats a task's placement with some claims lifted.
+type claimSearch struct {
+	*explainer
+	task    *Task
+	hides   map[obstacle][]int // the GPUs that placer.hideForbidden hides for each claim
+	workers []*Lease           // model workers, which leave for the task unless the floor keeps them
+}
+
+// claimsInTheWay lists the claims without which a task would fit, none of them needlessly. The caller has suspended the
+// task's own reservation.
+func (ex *explainer) claimsInTheWay(t *Task) (causes []cause) {
+	if own := t.Reservation(); own != nil && own.preempts() {
+		return nil
+	}
+	pl := ex.placer
+	s := claimSearch{explainer: ex, task: t, hides: map[obstacle][]int{
+		byBooking:    pl.bookedGPUs(t),
+		byParkedTask: pl.forbiddenLentGPUs(t),
+		byFloor:      pl.forbiddenFloorGPUs(t),
+	}}
+	if t.pool.Floor != nil && !t.IsModelWorker() {
+		s.workers = pl.modelWorkers(t.pool)
+	}
+	all := []obstacle{byBooking, byParkedTask, byReservation, byFloor}
+	lifted := all
+	parts := s.findWithout(lifted)
+	if parts == nil {
+		return nil
+	}
+	for _, claim := range slices.Backward(all) { // The floor is always there, so any other claim says more.
+		fewer := slices.DeleteFunc(slices.Clone(lifted), func(o obstacle) bool { return o == claim })
+		if found := s.findWithout(fewer); found != nil {
+			lifted, parts = fewer, found
+		}
+	}
+	for _, claim := range lifted {
+		isAlone := len(lifted) == 1 && !t.GathersGPUs()
+		if reason := s.describe(claim, parts, isAlone); reason.Code != "" {
+			causes = append(causes, cause{reason, claim})
+		}
+	}
+	return causes
+}
+
+func (s claimSearch) findWithout(lifted []obstacle) []work.Part {
+	t := s.task
+	if slices.Contains(lifted, byReservation) {
+		defer s.liftReservations(t.pool)()
+	}
+	overLimit, _ := s.placer.overLimitGPUs(t)
+	hidden := slices.Concat(overLimit, s.placer.unlistedGPUs(t))
+	for _, claim := range []obstacle{byBooking, byParkedTask, byFloor} {
+		if !slices.Contains(lifted, claim) {
+			hidden = append(hidden, s.hides[claim]...)
+		}
+	}
+	q := s.placer.query(t)
+	defer s.hideFromPlacement(hidden)()
+	trial := s.cluster.Try()
+	defer trial.Undo()
+	for _, l := range s.workers {
+		if p := l.Parts[0]; p.Phase != PhaseFreed {
+			trial.Free(l.owner(0), p.Part)
+		}
+	}
+	return s.cluster.Find(q)
+}
+
+// describe words a claim on the parts that the task would otherwise get. isAlone says that the reason has no other clause.
+func (s claimSearch) describe(claim obstacle, parts []work.Part, isAlone bool) work.Reason {
+	t := s.task
+	var reason work.Reason
+	opening := "needs " + t.request().String() + ", and "
+	switch claim {
+	case byBooking:
+		return s.whyBooked(t, parts)
+	case byReservation:
+		reason = s.whyReserved(t, parts)
+		opening = "it would fit now, but "
+	case byFloor:
+		reason = s.placer.whyFloor(t)
+	default:
+		reason = work.WaitGPUs.Reasonf("the free GPUs belong to parked tasks, and are lent only to tasks that agreed to be requeued")
+	}
+	if isAlone {
+		reason.Msg = opening + reason.Msg
+	}
+	return reason
+}
+
+// whyBooked names the booking that keeps a task off parts.
+func (ex *explainer) whyBooked(t *Task, parts []work.Part) work.Reason {
+	for _, b := range ex.bookings.All() {
+		gpus := ex.bookings.GPUs(b)
+		if ex.placer.mayUseBooked(t, b) || !anyGPU(parts, func(g int) bool { return slices.Contains(gpus, g) }) {
+			continue
+		}
+		whose := b.Tenant
+		if t.Spec.AdoptedWorkload != "" { // Every user of gpupool may list the bookings, but not every reader of a pod's events.
+			whose = "another tenant"
+		}
+		reason := work.WaitOtherTenantBooking.Reasonf("%s booked by %s from %s to %s", gpusAre(gpus), whose, b.From.Text(), b.To.Text())
+		if ex.now < b.From {
+			reason.Msg += ", and this task might still be running then"
+		}
+		return reason
+	}
+	return work.Reason{}
+}
+
+// whyReserved names the reservation that keeps a task off parts.
+func (ex *explainer) whyReserved(t *Task, parts []work.Part) work.Reason {
+	for _, r := range t.pool.Reservations {
+		if r.Task == t.ID || !r.conflictsWith(parts) || !ex.backfill.hasRoom(r) {
+			continue
+		}
+		resources := "CPUs and memory"
+		if r.overlaps(parts) {
+			resources = "GPUs"
+		}
+		owner := ex.tasks[r.Task]
+		return work.WaitTurn.Reasonf("the free %s are reserved for %s (%s priority%s), and this task might delay it",
+			resources, ex.nameFor(owner, t), owner.Spec.Priority, ex.describeStart(r))
+	}
+	return work.Reason{}
+}
