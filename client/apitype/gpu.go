@@ -54,10 +54,11 @@ type GPU struct {
 	HealthBy    string     `json:"health_by,omitempty" doc:"Operator or driver that set the health; absent if gpupool did, or if it is ok" example:"driver nvidia"`
 	HealthSince *time.Time `json:"health_since,omitempty"`
 	Operator    *Verdict   `json:"operator,omitempty" doc:"Cordon or drain by an operator; only an operator lifts it"`
-	Driver      *Verdict   `json:"driver,omitempty" doc:"Cordon or drain by the driver; only the driver lifts it"`
+	Driver      *Verdict   `json:"driver,omitempty" doc:"Cordon or drain by the driver; only the driver lifts it, unless it is a precaution"`
 	Mend        string     `json:"mend,omitempty" doc:"Command that fixes it once it is empty; it then returns to service automatically" example:"nvidia-smi --gpu-reset -i 3"`
 	Faults      int        `json:"faults,omitempty" doc:"Application errors (XIDs) that the hardware reported"`
 	LastFault   *GPUFault  `json:"last_fault,omitempty"`
+	Warning     string     `json:"warning,omitempty" doc:"The precaution that an operator has overruled"`
 }
 
 // Kept says what a GPU is kept for.
@@ -96,6 +97,8 @@ type Verdict struct {
 	Why string    `json:"why,omitempty"`
 	By  string    `json:"by"`
 	At  time.Time `json:"at"`
+
+	Precaution bool `json:"precaution,omitempty" doc:"Only another GPU's fault caused it, so uncordon lifts it until the next such fault"`
 }
 
 // GPUFault is an application error that the hardware reported, such as an XID.

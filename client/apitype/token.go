@@ -82,6 +82,7 @@ type AuditEntry struct {
 	Status    int       `json:"status" doc:"HTTP status; 0 if no response was sent"`
 	Code      string    `json:"code,omitempty" doc:"Error code of a rejected request"`
 	TookMS    float64   `json:"took_ms"`
+	Warning   string    `json:"warning,omitempty" doc:"The precaution that the request overruled"`
 }
 
 // Session is a sign-in link or a session token for the web UI.

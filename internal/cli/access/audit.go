@@ -64,6 +64,9 @@ func (a *app) printAuditEntry(e apitype.AuditEntry) error {
 	}
 	line := fmt.Sprintf("%s  %-12s %-18s %d  %s %s", e.At.Local().Format("2006-01-02 15:04:05"),
 		cmp.Or(e.Name, e.By, "anonymous"), cmp.Or(e.Operation, "refused"), e.Status, e.Method, cmp.Or(e.Object, e.Path))
+	if e.Warning != "" {
+		line += "  " + e.Warning
+	}
 	_, err := fmt.Fprintln(a.Out, format.Printable(line))
 	return err
 }

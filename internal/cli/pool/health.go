@@ -4,6 +4,8 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"maps"
+	"slices"
 	"strings"
 	"time"
 
@@ -90,6 +92,9 @@ func (a *app) applyAction(ctx context.Context, api *client.Client, names []strin
 			}
 		}
 	}
+	if x.verb == "uncordon" {
+		writeWarnings(a.Err, "gpupool: warning: ", updated)
+	}
 	err := a.Print(updated, func(w io.Writer, _ bool) {
 		for _, g := range updated {
 			fmt.Fprintln(w, format.Printable(actionResult(g)))
@@ -99,6 +104,33 @@ func (a *app) applyAction(ctx context.Context, api *client.Client, names []strin
 		return cmdenv.Exit(cmdenv.ExitFailure)
 	}
 	return err
+}
+
+// writeWarnings prints each warning once, with the GPUs that have it.
+func writeWarnings(w io.Writer, prefix string, gpus []apitype.GPU) {
+	numbers := map[string][]string{}
+	for _, g := range gpus {
+		if g.Warning != "" {
+			numbers[g.Warning] = append(numbers[g.Warning], fmt.Sprint(g.GPU))
+		}
+	}
+	for _, warning := range slices.Sorted(maps.Keys(numbers)) {
+		fmt.Fprintf(w, "%sGPU %s: %s\n", prefix, strings.Join(numbers[warning], ","), format.Printable(warning))
+	}
+}
+
+// writePrecautions says which GPUs are cordoned only as a precaution, and where one was overruled.
+func writePrecautions(w io.Writer, gpus []apitype.GPU) {
+	var numbers []string
+	for _, g := range gpus {
+		if g.Driver != nil && g.Driver.Precaution {
+			numbers = append(numbers, fmt.Sprint(g.GPU))
+		}
+	}
+	if len(numbers) > 0 {
+		fmt.Fprintf(w, "\nGPU %s: only a precaution, which an admin can overrule with gpupool gpus uncordon %[1]s\n", strings.Join(numbers, ","))
+	}
+	writeWarnings(w, "\n", gpus)
 }
 
 // actionResult describes a GPU after an action.
@@ -185,7 +217,8 @@ func (a *app) uncordonCmd() *cobra.Command {
 	x := &gpuAction{verb: "uncordon"}
 	c := a.gpuActionCmd("Make cordoned or drained GPUs schedulable again",
 		`Makes cordoned or drained GPUs, given by number or UUID, schedulable again. A GPU that the driver
-reports as unhealthy stays unschedulable until it is fixed.`, x)
+reports as unhealthy stays unschedulable until it is fixed. If only another GPU's fault caused the
+cordon, as with XID 79, it is lifted with a warning until the next such fault.`, x)
 	c.Aliases = []string{"undrain"}
 	return c
 }

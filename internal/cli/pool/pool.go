@@ -77,6 +77,7 @@ func gpuTable(w io.Writer, gpus []apitype.GPU, wide bool) {
 		rows = append(rows, row)
 	}
 	format.Table(w, head, rows)
+	writePrecautions(w, gpus)
 	if wide {
 		writeLimitations(w, gpus)
 	}

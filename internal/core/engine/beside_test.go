@@ -16,7 +16,7 @@ func TestOnlyModelsRunBesideOtherPrograms(t *testing.T) {
 	l := newFloorLab(t, 4, work.Floor{GPUs: 1})
 	inv := Inventory{Site: "test", Hosts: []gpu.HostInfo{l.e.hostAt(0).Info}}
 	for i, mib := range []int64{79 << 10, 512, 256} {
-		inv.Verdicts = append(inv.Verdicts, Verdict{fmt.Sprint("0.", i), gpu.VerdictCordon, "ann runs ffmpeg", "stop it", mib, false})
+		inv.Verdicts = append(inv.Verdicts, Verdict{GPUID: fmt.Sprint("0.", i), Action: gpu.VerdictCordon, Reason: "ann runs ffmpeg", Remedy: "stop it", ForeignMiB: mib})
 	}
 	l.step(inv)
 	l.step(SetGPUVerdict{GPU: 2, Action: gpu.VerdictCordon, By: "admin"})

@@ -215,6 +215,8 @@ type Verdict struct {
 
 	ForeignMiB int64
 	External   bool
+	HostFaults string
+	Precaution bool
 }
 
 // Fault is a GPU error caused by a task's process; see driver.Fault.

@@ -22,10 +22,17 @@ func (hw *hardware) setOperatorVerdict(ev SetGPUVerdict) error {
 	switch {
 	case ev.Action != gpu.VerdictNone && ev.Action != gpu.VerdictCordon && ev.Action != gpu.VerdictDrain:
 		return work.Invalidf("unknown GPU action %q: expected cordon, drain or uncordon", ev.Action)
+	case ev.Action == gpu.VerdictNone && health.DriverVerdict.IsPrecaution():
+		hw.overrulePrecaution(ev)
+		return nil
 	case ev.Action == gpu.VerdictNone && health.OperatorVerdict == nil && health.DriverVerdict != nil:
+		remedy := health.DriverVerdict.Remedy
+		if remedy == "" && health.DriverVerdict.By == inventory.ByCluster {
+			remedy = "lift its node's cordon or taint, or end what uses it; kubectl describe node " + hw.hostAt(hw.gpuAt(ev.GPU).Host).Info.Name + " shows which"
+		}
 		return work.Conflictf("GPU %d is %s according to its driver (%s), which an operator cannot override: "+
 			"it returns to service once the cause is fixed%s",
-			ev.GPU, hw.gpuAt(ev.GPU).Health, health.DriverVerdict.Reason, strings.TrimSuffix(": "+health.DriverVerdict.Remedy, ": "))
+			ev.GPU, hw.gpuAt(ev.GPU).Health, health.DriverVerdict.Reason, strings.TrimSuffix(": "+remedy, ": "))
 	case ev.Action == gpu.VerdictNone && health.OperatorVerdict == nil:
 		return nil // There is nothing to lift.
 	case health.OperatorVerdict != nil &&
@@ -40,6 +47,19 @@ func (hw *hardware) setOperatorVerdict(ev SetGPUVerdict) error {
 		}
 	})
 	return nil
+}
+
+// overrulePrecaution returns a GPU to service although another GPU of its host has failed. The driver keeps reporting
+// the precaution, so the record says which faults were accepted.
+func (hw *hardware) overrulePrecaution(ev SetGPUVerdict) {
+	hw.quarantine.updateHealth(ev.GPU, func(x *GPUHealthChanged) {
+		overruled := *x.DriverVerdict
+		overruled.By = ev.By
+		overruled.At = hw.now
+		x.Overruled = &overruled
+		x.DriverVerdict = nil
+		x.OperatorVerdict = nil
+	})
 }
 
 // syncVerdicts records the driver's verdict for each GPU of the reported hosts. A GPU that is missing counts as broken.
@@ -63,20 +83,38 @@ func (hw *hardware) syncVerdicts(ev Inventory) {
 	}
 }
 
-// syncVerdict records the driver's verdict for GPU n if its action, reason or remedy has changed.
+// syncVerdict records the driver's verdict for GPU n if its action, reason or remedy has changed. An operator's
+// overruling ends when the host has a new fault, or none.
 func (hw *hardware) syncVerdict(n int, v Verdict, driver string) {
+	health := hw.inventory.Health(n)
+	isOverruled := health.Overrules(v.HostFaults)
+	overrulingEnds := health.Overruled != nil && !isOverruled
+	switch {
+	case isOverruled && v.Precaution:
+		v = Verdict{}
+	case !isOverruled && v.HostFaults != "":
+		v.ForeignMiB = 0 // Other programs are not the only reason, so models stay away too.
+	}
+
 	var previous VerdictRecord
-	if d := hw.inventory.Health(n).DriverVerdict; d != nil {
+	if d := health.DriverVerdict; d != nil {
 		previous = *d
 	}
 	if v.External {
 		driver = inventory.ByCluster
 	}
 	next := VerdictRecord{Action: v.Action, Reason: v.Reason, By: driver, Remedy: v.Remedy, At: previous.At, ForeignMiB: v.ForeignMiB}
-	if next == previous || v.Action == gpu.VerdictNone && previous.Action == gpu.VerdictNone {
+	if v.Precaution {
+		next.HostFaults = v.HostFaults
+	}
+	unchanged := next == previous || v.Action == gpu.VerdictNone && previous.Action == gpu.VerdictNone
+	if unchanged && !overrulingEnds {
 		return
 	}
 	hw.quarantine.updateHealth(n, func(x *GPUHealthChanged) {
+		if overrulingEnds {
+			x.Overruled = nil
+		}
 		x.DriverVerdict = nil
 		if v.Action != gpu.VerdictNone {
 			if v.Action != previous.Action {

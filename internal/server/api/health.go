@@ -16,7 +16,7 @@ func (s *poolAPI) healthRoutes(g group) {
 	}{
 		{"cordon", "Mark a GPU unschedulable; running tasks continue", gpu.VerdictCordon},
 		{"drain", "Drain a GPU: its tasks are stopped within their grace period and requeued, and its leases cannot be renewed", gpu.VerdictDrain},
-		{"uncordon", "Make a cordoned or drained GPU schedulable again, unless its driver reports it unhealthy", gpu.VerdictNone},
+		{"uncordon", "Make a cordoned or drained GPU schedulable again, unless it is unhealthy itself", gpu.VerdictNone},
 	} {
 		register(g, op{
 			id:      action.name + "-gpu",
@@ -51,7 +51,11 @@ func (s *poolAPI) setVerdict(ctx context.Context, name string, ev engine.SetGPUV
 	if _, err := s.Loop.Apply(ctx, ev); err != nil {
 		return nil, err
 	}
-	return s.getGPU(ctx, &GPUPath{name})
+	updated, err := s.Loop.GPU(scopeOf(ctx), name)
+	if ev.Action == gpu.VerdictNone {
+		auditRecordOf(ctx).warning = updated.Warning
+	}
+	return respond(updated, err)
 }
 
 func (s *poolAPI) getGPU(ctx context.Context, in *GPUPath) (*response[apitype.GPU], error) {

@@ -72,6 +72,18 @@ func TestDriverVerdict(t *testing.T) {
 	w.health(ctx, "ok")
 }
 
+func TestOverruledPrecautionWarnsAndIsAudited(t *testing.T) {
+	w := start(t, options{shape: "1xH100-80GB"})
+	ctx := t.Context()
+	w.drv.SetVerdict(driver.Verdict{GPUID: w.gpus(ctx)[0].ID, Action: gpu.VerdictCordon, Reason: "XID 79", HostFaults: "a", Precaution: true})
+	w.health(ctx, "cordoned")
+	g, err := w.admin.JudgeGPU(ctx, "0", "uncordon", "")
+	if ok(t, err); g.Health != "ok" || !strings.Contains(g.Warning, "XID 79") {
+		t.Errorf("it is shown as %+v", g)
+	}
+	w.poll("the audit log has the warning", func() bool { return strings.Contains(toJSON(t, w.audited(client.AuditQuery{})), "XID 79") })
+}
+
 // A lease on a drained GPU is marked as recalled, and cannot be renewed.
 func TestRecalledLease(t *testing.T) {
 	w := start(t, options{shape: "1xH100-80GB"})

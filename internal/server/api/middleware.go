@@ -27,6 +27,7 @@ type recorder struct {
 	operation string // empty if no route matched
 	code      string // the error code, if it was rejected
 	mutates   bool   // the operation may change state
+	warning   string // the precaution that it overruled
 }
 
 // WriteHeader implements http.ResponseWriter. Calls after the first are ignored.
@@ -199,6 +200,7 @@ func (s *server) writeAudit(r *http.Request, rec *recorder, took time.Duration) 
 		From:      r.RemoteAddr,
 		Forwarded: truncate(r.Header.Get("X-Forwarded-For"), 256),
 		Status:    rec.status,
+		Warning:   rec.warning,
 		TookMS:    float64(took.Microseconds()) / 1000,
 	}
 	if rec.status >= 400 {

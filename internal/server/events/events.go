@@ -276,6 +276,9 @@ func describeHealth(f engine.GPUHealthChanged) string {
 	if s := f.OperatorVerdict; s != nil {
 		text += fmt.Sprintf(" (%s, by %s)", s.Action, s.By)
 	}
+	if s := f.Overruled; s != nil {
+		text += fmt.Sprintf(" (%s overruled the cordon for %s)", s.By, s.Reason)
+	}
 	if s := f.DriverVerdict; s != nil {
 		text += fmt.Sprintf(" (%s, by driver %s)", s.Action, s.By)
 		if s.Remedy != "" {

@@ -175,6 +175,8 @@ func Inventory(site string, inv driver.Inventory) engine.Inventory {
 
 			ForeignMiB: v.ForeignMiB,
 			External:   v.External,
+			HostFaults: v.HostFaults,
+			Precaution: v.Precaution,
 		})
 	}
 	for _, f := range inv.Faults {

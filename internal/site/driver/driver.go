@@ -119,9 +119,15 @@ type Verdict struct {
 	Remedy string      // how to repair it once drained, such as "nvidia-smi --gpu-reset -i 3"; may be empty
 
 	// ForeignMiB is above 0 if the only reason for a cordon is that other programs use the GPU. It is their memory.
+	// With HostFaults, it counts only if an operator has overruled those.
 	ForeignMiB int64
 	// External says that the GPU is not faulty: its node is cordoned or tainted, or an unmanaged pod uses it.
 	External bool
+
+	// HostFaults identifies the faults that put all GPUs of the host in doubt. Each occurrence is one word.
+	HostFaults string
+	// Precaution says that HostFaults are the only reason for a cordon, so an operator may overrule it.
+	Precaution bool
 }
 
 // Fault is an application error reported by the hardware, such as an illegal memory access. It does not imply that

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 	"strconv"
+	"strings"
 
 	"github.com/gpupool/gpupool/internal/core/engine/timer"
 	"github.com/gpupool/gpupool/internal/core/gpu"
@@ -11,8 +12,9 @@ import (
 )
 
 // A GPU's health has three independent sources: an operator, its driver, and the engine's own quarantine. A verdict is
-// a source's request to take the GPU out of service. No source can lift another's verdict, and the most severe wins
-// (ADR 13). GPUHealthChanged is both the journaled change and the stored health record of a GPU.
+// a source's request to take the GPU out of service. The most severe wins, and no source can lift another's, except
+// that an operator may overrule a precaution (ADR 13).
+// GPUHealthChanged is both the journaled change and the stored health record of a GPU.
 
 // VerdictRecord is the verdict of an operator or a driver on a GPU.
 type VerdictRecord struct {
@@ -22,7 +24,20 @@ type VerdictRecord struct {
 	Remedy string      `json:"mend,omitempty"` // the command that fixes the GPU once it is empty
 	At     work.Time   `json:"at"`
 
-	ForeignMiB int64 `json:"foreign_mib,omitempty"` // see driver.Verdict
+	ForeignMiB int64  `json:"foreign_mib,omitempty"` // see driver.Verdict
+	HostFaults string `json:"host_faults,omitempty"` // likewise, but set only for a precaution
+}
+
+// IsPrecaution reports whether v, which may be nil, is a cordon that only the faults of other GPUs caused.
+func (v *VerdictRecord) IsPrecaution() bool { return v != nil && v.HostFaults != "" }
+
+// Overrules reports whether a host has faults, and an operator has accepted each of them for this GPU.
+func (x GPUHealthChanged) Overrules(hostFaults string) bool {
+	if x.Overruled == nil || hostFaults == "" {
+		return false
+	}
+	accepted := strings.Fields(x.Overruled.HostFaults)
+	return !slices.ContainsFunc(strings.Fields(hostFaults), func(fault string) bool { return !slices.Contains(accepted, fault) })
 }
 
 // ByCluster takes the place of the driver's name in a verdict that only passes on the state of a Kubernetes cluster.
@@ -144,12 +159,14 @@ type GPUHealth struct {
 	Since           work.Time      // 0 if unknown
 	OperatorVerdict *VerdictRecord // nil if there is no such verdict
 	DriverVerdict   *VerdictRecord
+	Overruled       *VerdictRecord
 }
 
 // Report describes the health of a GPU for users.
 func (inv *Inventory) Report(n int) GPUHealth {
 	g, x := inv.cluster.GPUs[n], inv.health[n]
 	h := GPUHealth{Health: g.Health, Reason: g.HealthReason, Since: x.Since, OperatorVerdict: x.OperatorVerdict, DriverVerdict: x.DriverVerdict}
+	h.Overruled = x.Overruled
 	if x.DriverVerdict != nil {
 		h.By = "driver " + x.DriverVerdict.By
 		if x.DriverVerdict.By == ByCluster {

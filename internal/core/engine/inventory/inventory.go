@@ -199,6 +199,9 @@ type (
 		OperatorVerdict  *VerdictRecord `json:"operator,omitempty"`
 		DriverVerdict    *VerdictRecord `json:"driver,omitempty"`
 		Since            work.Time      `json:"since,omitempty"` // when Health last changed; 0 if unknown
+
+		// Overruled is the driver's precaution that an operator has lifted. Its By and At are the operator's.
+		Overruled *VerdictRecord `json:"overruled,omitempty"`
 	}
 
 	// HostSharingChanged states how a host shares GPUs; see gpu.HostInfo.Sharing.

@@ -222,6 +222,12 @@ func (st *State) addHealth(out *apitype.GPU, n int, scope Scope) {
 	}
 	out.Operator = verdictToAPI(h.OperatorVerdict)
 	out.Driver = verdictToAPI(h.DriverVerdict)
+	if h.DriverVerdict.IsPrecaution() {
+		out.Driver.Precaution = true
+	}
+	if v := h.Overruled; v != nil {
+		out.Warning = "a precaution is overruled until the next such fault (" + v.Reason + "): tasks may fail or hang until the machine is rebooted"
+	}
 	if out.Operator != nil && !scope.All {
 		out.Operator.By = redactedOperator
 	}

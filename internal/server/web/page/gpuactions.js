@@ -34,7 +34,9 @@ export function cordonButton(gpus, self, done) {
 
 // uncordonButton is left out for a GPU with a fault, which stays out of service until that is fixed.
 export function uncordonButton(gpu, self, done) {
-  const onclick = () => ask(`Uncordon GPU ${gpu.gpu}`, el('p', null, 'New tasks can start on it again.'), 'Uncordon', () => judge(gpu, 'uncordon').then(done));
-  const takenOut = ['cordoned', 'draining', 'drained'].includes(gpu.health) && !gpu.mend;
+  const precaution = gpu.driver?.precaution;
+  const warning = precaution ? ` This overrules a precaution (${gpu.driver.why}): tasks may fail or hang until the machine is rebooted.` : '';
+  const onclick = () => ask(`Uncordon GPU ${gpu.gpu}`, el('p', null, `New tasks can start on it again.${warning}`), 'Uncordon', () => judge(gpu, 'uncordon').then(done));
+  const takenOut = ['cordoned', 'draining', 'drained'].includes(gpu.health) && (!gpu.mend || precaution);
   return mayRun(self) && takenOut && el('button', { class: 'link', 'data-key': `uncordon-${gpu.gpu}`, onclick }, 'Uncordon');
 }

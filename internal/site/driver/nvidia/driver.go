@@ -101,10 +101,11 @@ type card struct {
 	gpuRecord
 	info              protocol.GPUInfo // zero if the GPU is absent
 	disabledReason    string           // why the GPU must not be used; empty if it may
-	absent            bool             // NVML no longer lists it
-	staticLayout      bool             // it had only foreign MIG instances at start-up, and still has some (layout.go)
-	peers             []string         // UUIDs of its NVLink peers
-	noNVLinkReason    string           // why it has no peers
+	disabledRemedy    string
+	absent            bool     // NVML no longer lists it
+	staticLayout      bool     // it had only foreign MIG instances at start-up, and still has some (layout.go)
+	peers             []string // UUIDs of its NVLink peers
+	noNVLinkReason    string   // why it has no peers
 	geometry          *gpu.Geometry
 	state             *protocol.GPUState
 	queryFailures     int // consecutive failures

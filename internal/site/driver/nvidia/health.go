@@ -102,7 +102,7 @@ func severity(v gpu.Verdict) int { return slices.Index(gpu.Verdicts(), v) }
 // diagnosis accumulates the most severe verdict for a GPU.
 type diagnosis struct {
 	driver.Verdict
-	hostWide bool
+	hostFault string // identifies this GPU's fault if it puts the whole host in doubt; see Verdict.HostFaults
 }
 
 // escalate replaces the verdict if the new one is more severe.
@@ -142,7 +142,9 @@ func (h *health) diagnose(c *card, now time.Time) (diag diagnosis, resolved bool
 			now.Sub(active.At) > xidSettleTime && policy.remedy == remedyReset
 		if !resolved {
 			diag.escalate(policy.verdict, fmt.Sprintf("XID %d (%s)", active.XID, policy.description), c.repairAdvice(policy.remedy))
-			diag.hostWide = policy.hostWide
+			if policy.hostWide {
+				diag.hostFault = fmt.Sprintf("%s@%d", c.UUID, active.At.UnixNano())
+			}
 		}
 	}
 
@@ -161,7 +163,9 @@ func (h *health) diagnose(c *card, now time.Time) (diag diagnosis, resolved bool
 	if state := c.state; state != nil {
 		if policy := recoveryActions[state.RecoveryAction]; policy.verdict != gpu.VerdictNone {
 			diag.escalate(policy.verdict, policy.description, c.repairAdvice(policy.remedy))
-			diag.hostWide = diag.hostWide || policy.hostWide
+			if policy.hostWide && diag.hostFault == "" {
+				diag.hostFault = c.UUID + "@" + h.Boot // NVML gives no time, and the request lasts until a reboot.
+			}
 		}
 		switch {
 		case state.RemapFailed:
@@ -182,7 +186,7 @@ func (h *health) diagnose(c *card, now time.Time) (diag diagnosis, resolved bool
 	}
 
 	if c.disabledReason != "" {
-		diag.escalate(gpu.VerdictCordon, c.disabledReason, "")
+		diag.escalate(gpu.VerdictCordon, c.disabledReason, c.disabledRemedy)
 	}
 	return diag, resolved
 }

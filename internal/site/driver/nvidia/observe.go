@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -156,6 +157,7 @@ func (d *Driver) inventory(now time.Time) (driver.Inventory, error) {
 
 	diagnoses := map[string]diagnosis{}
 	var hostProblem string // cordons every GPU of the machine
+	var hostFaults []string
 	healthChanged := false
 	domains := d.nvlinkDomains()
 	for _, c := range d.gpus {
@@ -175,7 +177,8 @@ func (d *Driver) inventory(now time.Time) (driver.Inventory, error) {
 			delete(d.health.Active, c.UUID)
 			healthChanged = true
 		}
-		if diag.hostWide {
+		if diag.hostFault != "" {
+			hostFaults = append(hostFaults, diag.hostFault)
 			hostProblem = fmt.Sprintf("GPU %d of this machine: %s", c.info.Index, diag.Reason)
 		}
 		diagnoses[c.UUID] = diag
@@ -184,12 +187,14 @@ func (d *Driver) inventory(now time.Time) (driver.Inventory, error) {
 	// Report the verdicts in a second pass, because any GPU may have revealed a problem of the whole host.
 	for _, c := range d.gpus {
 		diag := diagnoses[c.UUID]
-		if hostProblem != "" {
-			diag.escalate(gpu.VerdictCordon, hostProblem, "reboot the machine")
-		}
+		diag.HostFaults = strings.Join(hostFaults, " ")
 		if c.foreignMiB > 0 && diag.Action == gpu.VerdictNone { // Any other reason keeps models away too.
 			diag.escalate(gpu.VerdictCordon, c.cordonReason, foreignRemedy)
 			diag.ForeignMiB = c.foreignMiB
+		}
+		if hostProblem != "" && diag.Action == gpu.VerdictNone {
+			diag.escalate(gpu.VerdictCordon, hostProblem, "reboot the machine")
+			diag.Precaution = true
 		}
 		d.logVerdict(c, diag.Verdict)
 		if diag.Action != gpu.VerdictNone {

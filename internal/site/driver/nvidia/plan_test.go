@@ -342,7 +342,16 @@ func TestXIDClearsAfterReset(t *testing.T) {
 	}
 	s.events = []protocol.Event{{GPU: s.gpus[1].UUID, XID: 79, GI: protocol.WholeGPU, At: time.Now()}}
 	if inv, err = d.Observe(t.Context()); err != nil || len(inv.Verdicts) != 2 || inv.Verdicts[0].Action != gpu.VerdictCordon || inv.Verdicts[1].Action != gpu.VerdictBroken {
-		t.Errorf("XID 79 must affect every GPU of the host: %+v, %v", inv.Verdicts, err)
+		t.Fatalf("XID 79 must affect every GPU of the host: %+v, %v", inv.Verdicts, err)
+	}
+	first := inv.Verdicts[0]
+	if !first.Precaution || first.HostFaults == "" || inv.Verdicts[1].Precaution {
+		t.Errorf("only the other GPU's cordon is a precaution: %+v", inv.Verdicts)
+	}
+	s.gpus[1].RecoveryAction = 2
+	s.gpus[0].RemapPending = true
+	if inv, err = d.Observe(t.Context()); err != nil || inv.Verdicts[0].Precaution || inv.Verdicts[0].HostFaults != first.HostFaults {
+		t.Errorf("a GPU's own fault is no precaution, and the request for a reboot is no new fault: %+v, %v", inv.Verdicts, err)
 	}
 }
 
