@@ -375,6 +375,9 @@ func (sr *siteReports) suspendFailed(ev SuspendFailed) {
 	}
 	sr.emit(MoveFailed{l.Task, work.MovePark, ev.Err})
 	sr.emit(Resumed{l.owner(ev.Owner.Member)}) // Record the process as running again.
+	if l.task.IsRunning() {
+		sr.emit(StatusNoted{Task: l.Task, Status: "parking failed, and it keeps running: " + ev.Err})
+	}
 	sr.lifecycle.abandonPreemption(l.task)
 	if l.task.IsParked() { // an aborted wake, and the process runs after all
 		sr.emit(StateChanged{l.Task, work.StateRunning, work.Woken.Reasonf("resumed")})
