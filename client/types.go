@@ -9,7 +9,7 @@ type Code = work.Code
 const (
 	CodeInvalid      Code = work.CodeInvalid     // the request is malformed or contradicts itself
 	CodeImpossible   Code = work.CodeImpossible  // no host of the pool could ever run it
-	CodeNotFound     Code = work.CodeNotFound    // the object does not exist, or belongs to another tenant
+	CodeNotFound     Code = work.CodeNotFound    // the object does not exist, or is hidden from the caller
 	CodeConflict     Code = work.CodeConflict    // the object's state does not allow the call
 	CodeStaleEpoch   Code = work.CodeStale       // the lease has been granted again since that epoch
 	CodeOverLimit    Code = work.CodeLimit       // it exceeds a quota limit of the tenant

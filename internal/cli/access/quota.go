@@ -45,7 +45,8 @@ func (a *app) quotaCmd() *cobra.Command {
 // showQuotas lists tenants, and below them the GPUs that are kept, which a quota does not get a task.
 func (a *app) showQuotas(ctx context.Context, api *client.Client, names []string) error {
 	tenants, err := fetchTenants(ctx, api, names)
-	onlyFloor := cmdenv.IsNotFound(err) && slices.Contains(names, work.ModelsTenant) && !a.Structured() // Users do not see that tenant.
+	hidden := cmdenv.IsNotFound(err) || cmdenv.APIError(err).Code == work.CodeForbidden
+	onlyFloor := hidden && slices.Contains(names, work.ModelsTenant) && !a.Structured() // Users do not see that tenant.
 	if err != nil && !onlyFloor {
 		return err
 	}

@@ -114,7 +114,7 @@ func cancelEvent(ctx context.Context, id work.TaskID) engine.Cancel {
 // cancelArray cancels the unfinished tasks of an array. Queued tasks go first, so that none starts on the GPUs
 // that a cancelled one frees.
 func (s *taskAPI) cancelArray(ctx context.Context, id work.TaskID) error {
-	waiting, others, err := s.Loop.UnfinishedOfArray(scopeOf(ctx), id)
+	waiting, others, err := s.Loop.UnfinishedOfArray(s.queueScope(ctx), id)
 	if err != nil {
 		return err
 	}

@@ -81,7 +81,7 @@ var matrix = map[string]struct {
 	"get-slurm-site":  {at("/v1/slurm"), "", 200, 200, 200, 200, 200, 200},
 	"list-pools":      {at("/v1/pools"), "", 200, 200, 200, 200, 200, 200},
 	"list-tenants":    {at("/v1/tenants"), "", 200, 200, 200, 200, 200, 200},
-	"get-tenant":      {at("/v1/tenants/alice"), "", 404, 200, 200, 200, 200, 200},
+	"get-tenant":      {at("/v1/tenants/alice"), "", 403, 200, 200, 200, 200, 200},
 	"put-tenant":      {at("/v1/tenants/alice"), `{"limit_gpus":100}`, 403, 403, 403, 403, 403, 200},
 	"delete-tenant":   {spare(""), "", 403, 403, 403, 403, 403, 204},
 	"events":          {func(m made) string { return fmt.Sprintf("/v1/events?task=%d", m.task.ID) }, "", 404, 200, 200, 200, 200, 200},
@@ -112,9 +112,9 @@ var matrix = map[string]struct {
 	"create-token":  {spare("/tokens"), "", 403, 403, 403, 403, 403, 201},
 	"revoke-tokens": {spare("/tokens"), "", 403, 403, 403, 403, 403, 204},
 
-	"list-secrets":  {at("/v1/tenants/alice/secrets"), "", 404, 200, 200, 200, 200, 200},
-	"put-secret":    {at("/v1/tenants/alice/secrets/KEY"), `{"value":"x"}`, 404, 204, 403, 403, 204, 204},
-	"delete-secret": {func(m made) string { return "/v1/tenants/alice/secrets/" + m.secret }, "", 404, 204, 403, 403, 204, 204},
+	"list-secrets":  {at("/v1/tenants/alice/secrets"), "", 403, 200, 200, 200, 200, 200},
+	"put-secret":    {at("/v1/tenants/alice/secrets/KEY"), `{"value":"x"}`, 403, 204, 403, 403, 204, 204},
+	"delete-secret": {func(m made) string { return "/v1/tenants/alice/secrets/" + m.secret }, "", 403, 204, 403, 403, 204, 204},
 	"list-tokens":   {at("/v1/tokens"), "", 403, 403, 403, 403, 403, 200},
 	"make-token":    {at("/v1/tokens"), `{"role":"tenant","tenant":"alice"}`, 403, 403, 403, 403, 403, 201},
 	"update-token":  {token("/update"), `{}`, 403, 403, 403, 403, 403, 200},
@@ -273,7 +273,7 @@ func TestIsolation(t *testing.T) {
 	secret := apitype.TaskSpec{Name: "alice-name", GPUs: "1/7", Command: []string{"alice-command"}, Env: []string{"KEY=alice-env"}}
 	running := w.running(w.alice, secret)
 	l := w.held(w.alice, apitype.LeaseSpec{Name: "alice-lease", GPUs: "1"})
-	for _, path := range []string{"/v1/tasks", "/v1/tasks?tenant=alice", "/v1/leases", "/v1/gpus", "/v1/map", "/v1/hosts", "/v1/pools", "/v1/tenants", "/v1/whoami"} {
+	for _, path := range []string{"/v1/tasks", "/v1/leases", "/v1/gpus", "/v1/map", "/v1/hosts", "/v1/pools", "/v1/tenants", "/v1/whoami"} {
 		a := w.call(w.bobToken, "GET", path, "")
 		for _, trace := range []string{"alice", "MIG-"} {
 			if a.status != 200 || strings.Contains(a.body, trace) {

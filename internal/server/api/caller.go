@@ -59,6 +59,14 @@ func (c caller) seesAllTenants() bool { return c.Tenant == "" && c.Role != "" &&
 // owns reports whether the caller has access to a tenant's resources. Its role may restrict that further.
 func (c caller) owns(tenant string) bool { return c.scope().Includes(tenant) }
 
+// checkOwns refuses a caller who names another tenant. The answer is the same whether or not that tenant exists.
+func (c caller) checkOwns(tenant string) error {
+	if c.owns(tenant) {
+		return nil
+	}
+	return work.Forbiddenf("only an operator or an admin may name another tenant; you are %s", c)
+}
+
 func (c caller) scope() query.Scope {
 	scope := query.Scope{All: c.seesAllTenants(), Tenant: c.Tenant, LocalUser: c.User != nil}
 	if !c.readOnly {

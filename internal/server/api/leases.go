@@ -61,6 +61,9 @@ func (s *leaseAPI) createLease(ctx context.Context, in *struct {
 // leaseStatus is taskStatus for an external lease.
 func (s *leaseAPI) leaseStatus(ctx context.Context, id work.TaskID) (query.TaskStatus, error) {
 	t, err := s.taskStatus(ctx, id)
+	if hasCode(err, work.CodeForbidden) {
+		return t, err
+	}
 	if err != nil || !t.Spec.IsExternalLease() {
 		return t, query.LeaseNotFound(id)
 	}
@@ -68,6 +71,9 @@ func (s *leaseAPI) leaseStatus(ctx context.Context, id work.TaskID) (query.TaskS
 }
 
 func (s *leaseAPI) showLease(ctx context.Context, id work.TaskID) (*response[apitype.Lease], error) {
+	if _, err := s.leaseStatus(ctx, id); err != nil {
+		return nil, err
+	}
 	return respond(s.Loop.Lease(scopeOf(ctx), id))
 }
 

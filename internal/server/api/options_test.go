@@ -55,7 +55,7 @@ func TestRequestOptions(t *testing.T) {
 		{w.aliceToken, "POST", "/v1/tasks", `{"command":["x"],"gpus":"64","shell":{"dir":"/tmp"}}`, 409, ""},
 		{w.aliceToken, "POST", "/v1/tasks", `{"command":["x"],"a":1,"b":1,"c":1,"d":1}`, 422, "and 1 more"},
 		{w.aliceToken, "PUT", "/v1/uploads/abcdefghijklmnopqrstu?size=9999999", "x", 403, "the upload limit"},
-		{w.aliceToken, "PUT", "/v1/tenants/models/secrets/KEY", `{"value":"x"}`, 404, "not found"},
+		{w.aliceToken, "PUT", "/v1/tenants/models/secrets/KEY", `{"value":"x"}`, 403, "another tenant"},
 		{w.adminToken, "GET", "/v1/tenants/models", "", 404, "not found"},
 		{w.adminToken, "PUT", "/v1/tenants/models/secrets/KEY", `{"value":"x"}`, 204, ""},
 		{w.adminToken, "PUT", "/v1/models?dry_run=true", `{"name":"m","command":["sh"]}`, 200, "cold"},

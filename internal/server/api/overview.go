@@ -44,7 +44,7 @@ func (s *taskAPI) nextGPU(ctx context.Context, in *struct {
 }
 
 func (s *taskAPI) taskUse(ctx context.Context, in *IDPath) (*response[apitype.UseHistory], error) {
-	return respond(s.Loop.UseHistory(scopeOf(ctx), in.ID))
+	return respond(s.Loop.UseHistory(s.queueScope(ctx), in.ID))
 }
 
 func (s *taskAPI) rejectedPods(ctx context.Context, _ *struct{}) (*response[apitype.RejectedPodsList], error) {

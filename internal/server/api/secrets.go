@@ -32,9 +32,12 @@ type SecretPath struct {
 	Secret string `path:"secret" maxLength:"128" doc:"Name of the secret: letters, digits and . _ -"`
 }
 
-// checkOwnTenant reports another tenant as not found, so that its existence is not revealed.
+// checkOwnTenant refuses another tenant before it looks for it, so that its existence is not revealed.
 func (s *tenantAPI) checkOwnTenant(ctx context.Context, name string) error {
-	if !s.Loop.Auth().HasTenant(name) || !callerFrom(ctx).owns(name) {
+	if err := callerFrom(ctx).checkOwns(name); err != nil {
+		return err
+	}
+	if !s.Loop.Auth().HasTenant(name) {
 		return unknownTenant(name)
 	}
 	return nil

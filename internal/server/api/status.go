@@ -10,10 +10,7 @@ import (
 
 // taskStatus returns the status of a task that the caller may see.
 func (s *server) taskStatus(ctx context.Context, id work.TaskID) (query.TaskStatus, error) {
-	if t := s.Loop.Status(id); t.Spec != nil && callerFrom(ctx).owns(t.Spec.Tenant) {
-		return t, nil
-	}
-	return query.TaskStatus{}, query.TaskNotFound(id)
+	return s.Loop.StatusFor(s.queueScope(ctx), id)
 }
 
 // await calls ready now and after each state change of a task, until ready returns true or an error.

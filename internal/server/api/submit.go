@@ -46,6 +46,9 @@ func (s *submitter) submitSpec(ctx context.Context, spec work.Spec, idempotencyK
 	if err := s.resolveTenant(ctx, &spec); err != nil {
 		return out, err
 	}
+	if err := s.refuseForeignDependency(ctx, &spec); err != nil {
+		return out, err
+	}
 	s.resolvePool(&spec)
 	if err := s.checkAdmission(callerFrom(ctx), &spec); err != nil {
 		return out, err
@@ -57,6 +60,18 @@ func (s *submitter) submitSpec(ctx context.Context, spec work.Spec, idempotencyK
 		return out, err
 	}
 	return s.enqueue(ctx, &spec, engine.Submit{Spec: spec})
+}
+
+// refuseForeignDependency refuses another tenant's task that the caller can list. The engine would call it unknown.
+func (s *submitter) refuseForeignDependency(ctx context.Context, spec *work.Spec) error {
+	for _, id := range spec.Dependencies() {
+		if _, err := s.taskStatus(ctx, id); hasCode(err, work.CodeForbidden) {
+			refusal := work.Forbiddenf("dependency task %d belongs to another tenant: name one of your own", id)
+			refusal.Field = work.FieldDependencies
+			return refusal
+		}
+	}
+	return nil
 }
 
 // checkAdmission refuses a spec that the configuration forbids, or that there is no disk space for.

@@ -16,14 +16,19 @@ import (
 	"github.com/gpupool/gpupool/internal/server/auth"
 )
 
-// listAsLocalUser lists tasks as carol, a user of the server's machine who has no tasks.
-func (w *world) listAsLocalUser(query string) (tasks []apitype.Task, body string) {
-	w.t.Helper()
+// callAsLocalUser sends a request as carol, a user of the server's machine who has no tasks.
+func (w *world) callAsLocalUser(method, path string) *httptest.ResponseRecorder {
 	carol := auth.Identity{Kind: auth.KindUser, ID: "uid 1003", Name: "carol", Role: work.RoleTenant, Tenant: "carol", DefaultTenant: "carol", Owner: "uid 1003",
 		User: &work.User{Name: "carol", UID: 1003}}
 	ctx := auth.WithPeer(w.t.Context(), func() (auth.Identity, error) { return carol, nil })
 	rec := httptest.NewRecorder()
-	w.handler.ServeHTTP(rec, httptest.NewRequestWithContext(ctx, http.MethodGet, "/v1/tasks?"+query, nil))
+	w.handler.ServeHTTP(rec, httptest.NewRequestWithContext(ctx, method, path, nil))
+	return rec
+}
+
+func (w *world) listAsLocalUser(query string) (tasks []apitype.Task, body string) {
+	w.t.Helper()
+	rec := w.callAsLocalUser(http.MethodGet, "/v1/tasks?"+query)
 	var page apitype.Page[apitype.Task]
 	if err := json.Unmarshal(rec.Body.Bytes(), &page); err != nil || rec.Code != http.StatusOK {
 		w.t.Fatalf("%s: %d %s", query, rec.Code, rec.Body)
@@ -74,6 +79,39 @@ func TestPrivateQueue(t *testing.T) {
 	if tasks, body := w.listAsLocalUser("everyone=true"); len(tasks) > 0 {
 		t.Errorf("a private queue lists other tenants' tasks: %s", body)
 	}
+}
+
+func TestVisibleForeignTaskIsRefused(t *testing.T) {
+	for private, want := range map[bool]int{false: http.StatusForbidden, true: http.StatusNotFound} {
+		w := start(t, options{change: func(c *api.Config) { c.PrivateQueue = private }})
+		w.submit(w.alice, apitype.TaskSpec{Hold: true})
+		expect := func(want int) {
+			t.Helper()
+			for _, call := range []string{"GET ", "GET /explain", "GET /logs", "GET /use", "DELETE ", "DELETE ?array=true", "POST /release"} {
+				method, rest, _ := strings.Cut(call, " ")
+				got := w.callAsLocalUser(method, "/v1/tasks/1"+rest)
+				if got.Code != want || strings.Contains(got.Body.String(), "alice") != (want == http.StatusForbidden) {
+					t.Errorf("%s, private queue %t: got %d %s, want %d", call, private, got.Code, got.Body, want)
+				}
+			}
+		}
+		expect(want)
+		_, err := w.alice.Cancel(t.Context(), 1)
+		ok(t, err)
+		expect(http.StatusNotFound) // Others cannot list an ended task.
+	}
+}
+
+func TestForeignTenantIsRefusedWhetherOrNotItExists(t *testing.T) {
+	w := start(t, options{})
+	for _, path := range []string{"/v1/tasks?tenant=NAME", "/v1/tasks?everyone=true&tenant=NAME", "/v1/tenants/NAME", "/v1/tenants/NAME/secrets"} {
+		known := w.call(w.bobToken, "GET", strings.Replace(path, "NAME", "alice", 1), "")
+		unknown := w.call(w.bobToken, "GET", strings.Replace(path, "NAME", "nobody", 1), "")
+		if known.status != http.StatusForbidden || known.body != unknown.body {
+			t.Errorf("%s: got %s for a tenant, and %s for none", path, known.body, unknown.body)
+		}
+	}
+	w.listAsLocalUser("everyone=true&tenant=alice")
 }
 
 func TestTaskFilters(t *testing.T) {

@@ -72,7 +72,13 @@ func (s *taskAPI) listTasks(ctx context.Context, in *struct {
 	PageQuery
 	query.TaskFilter
 }) (*response[apitype.Page[apitype.Task]], error) {
-	in.Everyone = in.Everyone && !s.PrivateQueue // Everyone adds other tenants' tasks, redacted.
+	in.Everyone = in.Everyone && s.queueScope(ctx).WholeQueue // Everyone adds other tenants' tasks, redacted.
+	listsOthers := in.Everyone && in.Name == ""
+	if in.Tenant != "" && !listsOthers {
+		if err := callerFrom(ctx).checkOwns(in.Tenant); err != nil {
+			return nil, err
+		}
+	}
 	tasks := s.Loop.Tasks(scopeOf(ctx), in.TaskFilter, in.first(), in.Limit)
 	nameWorker := s.workerNamer()
 	for i := range tasks {
@@ -83,7 +89,7 @@ func (s *taskAPI) listTasks(ctx context.Context, in *struct {
 
 // showTask responds with a task, including why it is queued.
 func (s *taskAPI) showTask(ctx context.Context, id work.TaskID) (*response[apitype.Task], error) {
-	out, err := s.Loop.Task(scopeOf(ctx), id)
+	out, err := s.Loop.Task(s.queueScope(ctx), id)
 	s.workerNamer()(&out)
 	return respond(out, err)
 }

@@ -55,9 +55,12 @@ func (s *tenantAPI) getTenant(ctx context.Context, in *NamePath) (*response[apit
 	if in.Name == work.TenantDefaultsName && scopeOf(ctx).All {
 		return respond(s.defaults(), nil)
 	}
+	if err := callerFrom(ctx).checkOwns(in.Name); err != nil {
+		return nil, err
+	}
 	items := s.Loop.Tenants(query.Scope{Tenant: in.Name}, "")
 	s.addProblems(ctx, items)
-	if len(items) == 0 || !callerFrom(ctx).owns(in.Name) {
+	if len(items) == 0 {
 		return nil, unknownTenant(in.Name)
 	}
 	return respond(items[0], nil)

@@ -156,9 +156,10 @@ func TestUnixUsersAreIsolated(t *testing.T) {
 	if output := m.mustRun("eve", "gpupool gpus"); !strings.Contains(output, "=bob 1g.10gb") || strings.Contains(output, "bob/") {
 		t.Errorf("eve should see bob's slice but not his task:\n%s", output)
 	}
-	m.wantFailure("eve", "gpupool logs "+task, "not found")
+	m.wantFailure("eve", "gpupool logs "+task, "belongs to bob")
 	m.wantFailure("eve", "gpupool show "+task, "belongs to bob")
-	m.wantFailure("eve", "gpupool cancel "+task, "not found")
+	m.wantFailure("eve", "gpupool cancel "+task, "belongs to bob")
+	m.wantFailure("eve", "gpupool cancel --all --tenant bob", "may name another tenant")
 	m.wantFailure("eve", "gpupool run --tenant bob id", "cannot submit for tenant bob")
 	m.wantFailure("eve", "kill "+pid, "")
 	m.wantFailure("eve", "cat /proc/"+pid+"/environ", "ermission denied")

@@ -14,9 +14,6 @@ func (r Reader) Explain(scope Scope, id work.TaskID) (out apitype.Explanation, e
 	st := r.lock()
 	defer st.Unlock()
 	if _, err := st.findTask(scope, id); err != nil {
-		if t := st.Task(id); t != nil && scope.WholeQueue && !t.HasEnded() { // The caller can list it, so its existence is no secret.
-			err = work.NotFoundf("task %d belongs to %s and is %s: gpupool ps --everyone shows its size, place and times", id, t.Tenant(), t.State)
-		}
 		return out, err
 	}
 	explained, err := st.Explain(id)

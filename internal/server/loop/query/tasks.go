@@ -55,16 +55,34 @@ func statusOf(t *engine.Task) TaskStatus {
 	return out
 }
 
-// TaskNotFound is the error for a task that is unknown or out of scope. Callers cannot distinguish the two.
+// TaskNotFound is the error for a task that is unknown or hidden. Callers cannot distinguish the two.
 func TaskNotFound(id work.TaskID) error {
 	return work.NotFoundf("task %d not found; ended tasks are retained for a limited time", id)
 }
 
+// findTask is the lookup of a task that a caller names. Another tenant's task is refused if the caller can list it, and
+// is otherwise not found.
 func (st *State) findTask(scope Scope, id work.TaskID) (*engine.Task, error) {
-	if t := st.Task(id); t != nil && scope.Includes(t.Tenant()) {
+	switch t := st.Task(id); {
+	case t == nil:
+	case scope.Includes(t.Tenant()):
 		return t, nil
+	case scope.WholeQueue && !t.HasEnded():
+		return nil, work.Forbiddenf("task %d belongs to %s and is %s: only its tenant or an admin may read or change it; "+
+			"gpupool ps --everyone shows its size, place and times", id, t.Tenant(), t.State)
 	}
 	return nil, TaskNotFound(id)
+}
+
+// StatusFor returns the status of a task that a caller names.
+func (r Reader) StatusFor(scope Scope, id work.TaskID) (TaskStatus, error) {
+	st := r.lock()
+	defer st.Unlock()
+	t, err := st.findTask(scope, id)
+	if err != nil {
+		return TaskStatus{}, err
+	}
+	return statusOf(t), nil
 }
 
 // Task returns a task. For a queued one it estimates the start, which costs a pass over the pool.
