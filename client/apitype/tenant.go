@@ -11,6 +11,8 @@ type TenantSpec struct {
 	ZeroGuarantee *bool `json:"zero_guarantee,omitempty" doc:"For the tenant models: a guarantee of 0 is meant, and turns the default floor off. If absent, the current choice is kept"`
 
 	Limits *Resources `json:"limits,omitempty" doc:"Quota limits on other resources. A value of 0 means no limit, except for a GPU model, where it forbids that model. If absent, the current limits are kept"`
+
+	Default bool `json:"default,omitempty" doc:"Drop an existing tenant's own quotas and weight, so that it follows the defaults; no other field may be set"`
 }
 
 // Resources are the amounts that a tenant's quota can limit, besides its total of GPUs.

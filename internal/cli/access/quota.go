@@ -34,6 +34,7 @@ func (a *app) quotaCmd() *cobra.Command {
   gpupool quota set vision --guarantee 4 --limit 8    4 guaranteed, and up to 4 more if free
   gpupool quota set vision --limit-model H100=2 --limit-cpus 64 --limit-memory 512GiB
   gpupool quota set vision --limit none
+  gpupool quota set vision --default                  back to the quota of '*'
   gpupool quota set '*' --limit 2                     for all who have no quota of their own
   gpupool quota set guests --limit-model '*=0'        no GPUs at all`,
 		RunE: a.WithClient(a.showQuotas),
@@ -84,9 +85,16 @@ func (a *app) quotaSetCmd() *cobra.Command {
 		Args:  cobra.ExactArgs(1),
 	}
 	flags := a.newQuotaFlags(c)
+	toDefault := c.Flags().Bool("default", false, "drop the tenant's own quotas and weight, so that it follows '*' again")
 	c.RunE = a.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
-		if !anyChanged(c, "limit", "guarantee", "limit-model", "limit-cpus", "limit-memory", "max-waiting", "max-running", "weight") {
-			return cmdenv.Usagef("nothing to set: give --limit, --guarantee, --max-waiting, --max-running or --weight, or --limit-model, --limit-cpus or --limit-memory")
+		setsQuota := anyChanged(c, "limit", "guarantee", "limit-model", "limit-cpus", "limit-memory", "max-waiting", "max-running", "weight")
+		switch {
+		case *toDefault && setsQuota:
+			return cmdenv.Usagef("expected --default or quotas, got both: a tenant with a quota of its own does not follow the defaults")
+		case *toDefault:
+			return a.resetQuota(ctx, api, args[0])
+		case !setsQuota:
+			return cmdenv.Usagef("nothing to set: give --limit, --guarantee, --max-waiting, --max-running or --weight, or --limit-model, --limit-cpus or --limit-memory, or --default")
 		}
 		current, err := api.Tenant(ctx, args[0])
 		action := "updated"
@@ -101,7 +109,7 @@ func (a *app) quotaSetCmd() *cobra.Command {
 			return err
 		}
 		printWarnings(a.Err, t.Warning)
-		limits := strings.TrimSuffix(quotaText(t.LimitGPUs)+", "+resourceLimits(t), ", ")
+		limits := limitsText(t)
 		guarantee := quotaText(t.Guarantee)
 		if t.Name == work.ModelsTenant && t.Guarantee == 0 && anyChanged(c, "guarantee") {
 			guarantee = "0, so only pinned models keep GPUs"
@@ -115,6 +123,19 @@ func (a *app) quotaSetCmd() *cobra.Command {
 		return a.PrintResult(t, "tenant %s %s: quota limit %s, guaranteed quota %s", t.Name, action, limits, guarantee)
 	})
 	return c
+}
+
+func (a *app) resetQuota(ctx context.Context, api *client.Client, name string) error {
+	t, err := api.PutTenant(ctx, name, apitype.TenantSpec{Default: true})
+	if err != nil {
+		return err
+	}
+	printWarnings(a.Err, t.Warning)
+	return a.PrintResult(t, "tenant %s has its default quota again: quota limit %s, guaranteed quota %s", t.Name, limitsText(t), quotaText(t.Guarantee))
+}
+
+func limitsText(t apitype.Tenant) string {
+	return strings.TrimSuffix(quotaText(t.LimitGPUs)+", "+resourceLimits(t), ", ")
 }
 
 func printWarnings(w io.Writer, lines string) {

@@ -79,6 +79,30 @@ func (am *admin) followDefaults(old work.Tenant, userLimitGPUs float64) {
 	am.storeTenant(t)
 }
 
+// ResetQuota drops a tenant's own quotas, so that it follows the defaults again.
+type ResetQuota struct {
+	Tenant        string
+	UserLimitGPUs float64 // see ConfigureTenants
+}
+
+func (ev ResetQuota) apply(e *Engine) { e.out.Err = e.admin.resetQuota(ev) }
+
+func (am *admin) resetQuota(ev ResetQuota) error {
+	switch t := am.quota.Tenant(ev.Tenant); {
+	case ev.Tenant == work.TenantDefaultsName:
+		return work.Invalidf("expected a tenant, got %q, which stands for the defaults themselves: set its limits to none instead", ev.Tenant)
+	case t == nil:
+		return work.NotFoundf("tenant %q not found: gpupool quota lists them", ev.Tenant)
+	case t.Source == work.FromConfig:
+		return am.errConfigured(t.Name)
+	case t.Name == work.ModelsTenant: // The defaults do not apply to the models.
+		am.storeTenant(work.Tenant{Name: t.Name, Owner: t.Owner, Source: work.FromServer})
+	default:
+		am.followDefaults(*t, ev.UserLimitGPUs)
+	}
+	return nil
+}
+
 // SetDefaults sets the default quotas, and applies them to every tenant that has none of its own.
 type SetDefaults struct {
 	Defaults      work.Tenant

@@ -72,6 +72,9 @@ func (s *tenantAPI) putTenant(ctx context.Context, in *struct {
 }) (*response[apitype.Tenant], error) {
 	s.tenantMu.Lock()
 	defer s.tenantMu.Unlock()
+	if in.Body.Default {
+		return s.resetQuota(ctx, in.Name, in.Body)
+	}
 	old, exists := s.Loop.Auth().Tenants[in.Name]
 	if in.Name == work.TenantDefaultsName {
 		old = s.Loop.TenantDefaults()
@@ -112,6 +115,21 @@ func (s *tenantAPI) putTenant(ctx context.Context, in *struct {
 	out, err := s.getTenant(ctx, &NamePath{in.Name})
 	if err == nil {
 		out.Body.Warning = strings.Join(warnings, "\n")
+	}
+	return out, err
+}
+
+// resetQuota returns a tenant to the default quotas. The caller holds s.tenantMu.
+func (s *tenantAPI) resetQuota(ctx context.Context, name string, spec apitype.TenantSpec) (*response[apitype.Tenant], error) {
+	if spec != (apitype.TenantSpec{Default: true}) {
+		return nil, work.Invalidf("expected default or quotas, got both: a tenant with a quota of its own does not follow the defaults")
+	}
+	if _, err := s.Loop.Apply(ctx, engine.ResetQuota{Tenant: name, UserLimitGPUs: s.UserTenantLimit}); err != nil {
+		return nil, err
+	}
+	out, err := s.getTenant(ctx, &NamePath{name})
+	if err == nil {
+		out.Body.Warning = strings.Join(QuotaWarnings(s.Loop, []work.Tenant{s.Loop.Auth().Tenants[name]}), "\n")
 	}
 	return out, err
 }
