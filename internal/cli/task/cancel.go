@@ -166,7 +166,7 @@ func (a *app) cancelCmd() *cobra.Command {
 	var tenant string
 	x := &cancellation{arrays: map[uint64]bool{}, accepted: map[uint64]apitype.Task{}}
 	c := &cobra.Command{Use: "cancel [TASK...]", Short: "Cancel tasks: SIGTERM, then SIGKILL after the grace period"}
-	c.Example = "  gpupool cancel 12 train\n  gpupool cancel '20[0-39]'\n  gpupool cancel --all"
+	c.Example = "  gpupool cancel 12 train\n  gpupool cancel '20[0-39]'\n  gpupool cancel 12-40\n  gpupool cancel --name sweep\n  gpupool cancel --all"
 	c.Args = func(_ *cobra.Command, args []string) error {
 		if all == (len(args) > 0) { // Both were given, or neither.
 			return cmdenv.Usagef("expected tasks, or --all for all of yours")
@@ -177,19 +177,23 @@ func (a *app) cancelCmd() *cobra.Command {
 		if all {
 			args, err = a.unfinishedTasks(c.Context(), tenant)
 		}
-		if err == nil && len(args) > 0 {
-			args, err = a.cancelSeveral(c.Context(), x, args)
+		if err != nil {
+			return err
+		}
+		selected, err := a.selectTasks(c, args, tenant)
+		if err == nil && len(selected.args) > 0 {
+			selected.args, err = a.cancelSeveral(c.Context(), x, selected.args)
 		}
 		if err != nil {
 			return err
 		}
-		return forEachTask(a, c, args, x.finish, x.describe)
+		return a.forSelected(c, selected, x.finish, x.describe)
 	}
 	c.Flags().BoolVar(&all, "all", false, "cancel all of your tasks")
-	c.Flags().StringVar(&tenant, "tenant", "", "with --all: cancel this tenant's tasks")
+	c.Flags().StringVar(&tenant, "tenant", "", "with --all, --name or a range: cancel this tenant's tasks")
 	c.Flags().BoolVarP(&x.wait, "wait", "w", false, "wait until the tasks have ended")
 	c.Flags().BoolVar(&x.array, "array", false, "cancel the whole array of each task")
-	return c
+	return withSelectors(c)
 }
 
 // unfinishedTasks lists a tenant's unfinished tasks. The tenant defaults to the caller's.

@@ -4,6 +4,7 @@ package task
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"strings"
 	"time"
@@ -53,6 +54,7 @@ func forEachTask[T any](a *app, c *cobra.Command, args []string, do func(context
 		switch {
 		case c.Context().Err() != nil:
 			return c.Context().Err()
+		case errors.Is(err, errSkipped):
 		case err != nil:
 			failed++
 			a.PrintErrf("gpupool: %s\n", cmdenv.Message(err))
@@ -76,8 +78,12 @@ func forEachTask[T any](a *app, c *cobra.Command, args []string, do func(context
 // changeTasks applies a change to the tasks that each argument selects, and reports the first. Within an array, it skips
 // the tasks whose state does not allow the change, such as the running ones for a hold.
 func (a *app) changeTasks(c *cobra.Command, args []string, change func(context.Context, *client.Client, uint64) (apitype.Task, error), describe func(ref string, t apitype.Task) string) error {
+	selected, err := a.selectTasks(c, args, "")
+	if err != nil {
+		return err
+	}
 	var ref string // what was changed last, as a command would take it
-	return forEachTask(a, c, args, func(ctx context.Context, api *client.Client, r cmdenv.TaskRef, id uint64) (first apitype.Task, skipped error) {
+	return a.forSelected(c, selected, func(ctx context.Context, api *client.Client, r cmdenv.TaskRef, id uint64) (first apitype.Task, skipped error) {
 		ids, err := r.Select(ctx, api, id)
 		if err != nil {
 			return first, err
@@ -100,6 +106,7 @@ func (a *app) changeTasks(c *cobra.Command, args []string, change func(context.C
 		case len(ids) > 1:
 			ref = format.ArrayRef(first)
 			a.PrintErrf("array %d: applied to %d of its %d unfinished tasks\n", first.Array, changed, len(ids))
+		case selected.matched[id]: // A selector does not stand for the task's array, so no hint is due.
 		case first.Size > 1 && r.IsWholeArray(first) && c.Name() != "saved" && c.Name() != "finished":
 			a.PrintErrf("array %d: applied only to its first task; the array's name selects all unfinished tasks\n", first.Array)
 		}
@@ -116,13 +123,17 @@ func (a *app) actionCmd(name, verb, short, long, message string) *cobra.Command 
 	describe := func(ref string, t apitype.Task) string {
 		return strings.NewReplacer("ID", ref, "STATE", t.State).Replace(message)
 	}
-	return &cobra.Command{
+	c := &cobra.Command{
 		Use:   name + " TASK...",
 		Short: short,
 		Long:  long,
 		Args:  cobra.MinimumNArgs(1),
 		RunE:  func(c *cobra.Command, args []string) error { return a.changeTasks(c, args, do, describe) },
 	}
+	if verb == "hold" || verb == "release" || verb == "preempt" {
+		return withSelectors(c)
+	}
+	return c
 }
 
 // taskCmd groups the commands that change queued and running tasks.
@@ -187,7 +198,7 @@ func (a *app) setTaskCmd() *cobra.Command {
 	c.Flags().Lookup("ttl").Annotations = map[string][]string{cmdenv.RefusesPlus: {"true"}}
 	c.Flags().StringVar(&update.Begin, "begin", "", "earliest start, such as 22:00 or 2h from now, or now")
 	c.MarkFlagsOneRequired("priority", "max-runtime", "ttl", "begin")
-	return c
+	return withSelectors(c)
 }
 
 func describeChange(ref string, t apitype.Task) string {

@@ -1,0 +1,196 @@
+package task
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/gpupool/gpupool/client"
+	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/cli/cmdenv"
+	"github.com/gpupool/gpupool/internal/core/work"
+)
+
+// A selector is a range of IDs (12-40) or --name. It stands for the unfinished tasks that match, and the command skips
+// those whose state does not allow it. Any other argument names its task, and fails if that cannot be changed.
+
+// withSelectors lets a command take ranges and --name.
+func withSelectors(c *cobra.Command) *cobra.Command {
+	c.Use = c.Name() + " [TASK...]"
+	c.Long = cmp.Or(c.Long, c.Short+".") + "\nTASK can also be a range of IDs, such as 12-40."
+	name := c.Flags().String("name", "", "all of your unfinished tasks with this name")
+	checkArgs := c.Args
+	c.Args = func(c *cobra.Command, args []string) error {
+		switch {
+		case !c.Flags().Changed("name"):
+			return checkArgs(c, args)
+		case *name == "":
+			return cmdenv.Usagef("--name: expected the name of tasks, got none: gpupool ps lists them")
+		case c.Flags().Changed("all"):
+			return cmdenv.Usagef("expected --all or --name, got both: --name alone selects all tasks of that name")
+		case len(args) > 0:
+			return cmdenv.Usagef("expected tasks or --name, got both: give one of them")
+		}
+		return nil
+	}
+	return c
+}
+
+// idRange includes both of its ends.
+type idRange struct{ first, last uint64 }
+
+func parseIDRange(arg string) (_ idRange, isRange bool) {
+	from, to, _ := strings.Cut(arg, "-")
+	first, errFirst := strconv.ParseUint(from, 10, 64)
+	last, errLast := strconv.ParseUint(to, 10, 64)
+	return idRange{first, last}, errFirst == nil && errLast == nil
+}
+
+// selection is a command's arguments with its selectors resolved.
+type selection struct {
+	args    []string        // with IDs in place of the selectors
+	matched map[uint64]bool // the tasks that only a selector stands for
+}
+
+// selectTasks resolves the selectors, if the command takes any. One that matches nothing fails the command before it
+// changes a task. tenant may be empty.
+func (a *app) selectTasks(c *cobra.Command, args []string, tenant string) (*selection, error) {
+	nameFlag := c.Flags().Lookup("name")
+	if nameFlag == nil {
+		return &selection{args: args}, nil
+	}
+	s := &selection{matched: map[uint64]bool{}}
+	var ranges []idRange
+	for _, arg := range args {
+		switch r, isRange := parseIDRange(arg); {
+		case !isRange:
+			s.args = append(s.args, arg)
+		case r.first == 0 || r.first > r.last:
+			return nil, cmdenv.Usagef("expected a range from a task ID to a higher one, such as 12-40, got %q", arg)
+		default:
+			ranges = append(ranges, r)
+		}
+	}
+	if len(ranges) == 0 && !nameFlag.Changed {
+		return s, nil
+	}
+	api, err := a.Connect()
+	if err != nil {
+		return nil, err
+	}
+	var tasks []apitype.Task
+	if nameFlag.Changed {
+		tasks, err = tasksNamed(c.Context(), api, nameFlag.Value.String(), tenant)
+	} else {
+		tasks, err = a.tasksInRanges(c.Context(), api, ranges, tenant)
+	}
+	s.add(tasks)
+	return s, err
+}
+
+// add appends each task once. Queued tasks come first, or a requeue would start them and then stop them too.
+func (s *selection) add(tasks []apitype.Task) {
+	var queued, others []string
+	for _, t := range tasks {
+		id := fmt.Sprint(t.ID)
+		if s.matched[t.ID] || slices.Contains(s.args, id) {
+			continue
+		}
+		s.matched[t.ID] = true
+		if t.State == string(work.Queued) {
+			queued = append(queued, id)
+		} else {
+			others = append(others, id)
+		}
+	}
+	s.args = slices.Concat(queued, s.args, others)
+}
+
+// tasksNamed searches one tenant, even for an admin, so that a common name cannot hit another tenant's tasks.
+func tasksNamed(ctx context.Context, api *client.Client, name, tenant string) ([]apitype.Task, error) {
+	if tenant == "" {
+		me, err := api.Whoami(ctx)
+		if err != nil {
+			return nil, err
+		}
+		tenant = cmp.Or(me.Pays, me.Tenant)
+	}
+	if tenant == "" {
+		return nil, cmdenv.Usagef("--name searches your own tenant, and you have none: give IDs, which gpupool ps --name %s lists", name)
+	}
+	tasks, err := client.All(api.Tasks(ctx, client.TaskQuery{States: []string{"active"}, Tenant: tenant, Name: name, Brief: true}))
+	if err == nil && len(tasks) == 0 {
+		err = fmt.Errorf("tenant %s has no unfinished task named %q: gpupool ps lists the tasks and their IDs", tenant, name)
+	}
+	return tasks, err
+}
+
+func (a *app) tasksInRanges(ctx context.Context, api *client.Client, ranges []idRange, tenant string) (tasks []apitype.Task, err error) {
+	q := client.TaskQuery{States: []string{"active"}, Tenant: tenant, Everyone: api.Here() && tenant == "", Brief: true}
+	active, err := client.All(api.Tasks(ctx, q))
+	if err != nil {
+		return nil, err
+	}
+	for _, r := range ranges {
+		own, foreign := r.split(active)
+		switch {
+		case len(own)+len(foreign) == 0:
+			return nil, fmt.Errorf("no unfinished task with an ID from %d to %d was found: gpupool ps lists them", r.first, r.last)
+		case len(own) == 0:
+			return nil, fmt.Errorf("none of the tasks %d-%d is yours: task %d belongs to %s", r.first, r.last, foreign[0].ID, foreign[0].Tenant)
+		case len(foreign) > 0:
+			a.PrintErrf("%d-%d: left out %d task(s) of other tenants\n", r.first, r.last, len(foreign))
+		}
+		tasks = append(tasks, own...)
+	}
+	return tasks, nil
+}
+
+// split returns the tasks in the range that the caller may change, and the rest. A model worker is among the rest even
+// for an admin, who would not expect it between the tasks of a sweep.
+func (r idRange) split(tasks []apitype.Task) (own, foreign []apitype.Task) {
+	for _, t := range tasks {
+		switch {
+		case t.ID < r.first || t.ID > r.last:
+		case t.Redacted || t.Tenant == work.ModelsTenant:
+			foreign = append(foreign, t)
+		default:
+			own = append(own, t)
+		}
+	}
+	return own, foreign
+}
+
+// errSkipped tells forEachTask that a task has no result, and has not failed.
+var errSkipped = errors.New("skipped")
+
+// taskAction changes the task that a reference resolves to.
+type taskAction = func(context.Context, *client.Client, cmdenv.TaskRef, uint64) (apitype.Task, error)
+
+// forSelected is forEachTask for a selection. It fails if it had to skip all that the selectors matched.
+func (a *app) forSelected(c *cobra.Command, s *selection, do taskAction, describe func(apitype.Task) string) error {
+	var skipped []error
+	err := forEachTask(a, c, s.args, func(ctx context.Context, api *client.Client, r cmdenv.TaskRef, id uint64) (apitype.Task, error) {
+		t, err := do(ctx, api, r, id)
+		if s.matched[id] && isConflict(err) {
+			skipped = append(skipped, err)
+			return t, errSkipped
+		}
+		return t, err
+	}, describe)
+	if len(skipped) == 0 {
+		return err
+	}
+	summary := fmt.Sprintf("skipped %d of the %d selected tasks; the first: %s", len(skipped), len(s.matched), cmdenv.Message(skipped[0]))
+	if len(skipped) >= len(s.matched) {
+		return errors.New(summary)
+	}
+	a.PrintErrln(summary)
+	return err
+}
