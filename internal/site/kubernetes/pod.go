@@ -114,7 +114,13 @@ const defaultRendezvousPort = 29500
 // setRendezvous sets a gang's rendezvous port and, with host networking, its peer addresses. Pods with their own
 // network have no addresses yet, and get those of their peers later from the startup script (package wrapper).
 func (c *Cluster) setRendezvous(s *runner.Spec) {
-	if len(s.Gang.Hosts) < 2 || s.AdoptedWorkload != "" { // An adopted workload's pods are created by another controller.
+	if s.AdoptedWorkload != "" { // An adopted workload's pods are created by another controller.
+		return
+	}
+	if len(s.Gang.Hosts) < 2 {
+		if c.usesHostFS(*s) && !c.isWorker(*s) { // Its torchrun shares the node's ports with other tasks.
+			s.Gang.Port, _ = c.recorders.HostPort(s.ID, c.opts.Installation) // Without one, torchrun has its own default.
+		}
 		return
 	}
 	s.Gang.Port = defaultRendezvousPort

@@ -11,7 +11,7 @@ import (
 	"github.com/gpupool/gpupool/internal/site/program"
 )
 
-// Gang holds the rendezvous addresses of a distributed task. It is zero for a task with one member.
+// Gang holds the rendezvous addresses of a distributed task. A task with one member has at most a port.
 type Gang struct {
 	Hosts []string `json:"hosts,omitempty"` // names of the members' hosts, by rank
 
@@ -20,27 +20,46 @@ type Gang struct {
 	Port  int      `json:"port,omitempty"`  // the rendezvous port on member 0
 }
 
-// ranksVariable records that gpupool, not the user, set PET_NPROC_PER_NODE for a single-member task. A task that is
-// submitted from inside that task inherits the value, and must not treat it as the user's choice.
-const ranksVariable = "GPUPOOL_NPROC_PER_NODE"
+// The options of torchrun for which a task with one member gets defaults.
+const (
+	ranksOption = "NPROC_PER_NODE"
+	portOption  = "MASTER_PORT"
+)
 
-// defaultRanks returns the entries that make torchrun start n processes, and mark n as gpupool's default.
-func defaultRanks(n string) []string {
-	return []string{"PET_NPROC_PER_NODE=" + n, ranksVariable + "=" + n}
+// torchrunDefault returns the entries that set an option of torchrun, and record that gpupool chose the value. A task
+// that is submitted from inside this one inherits both, and must not treat the value as the user's choice.
+func torchrunDefault(option, value string) []string {
+	return []string{"PET_" + option + "=" + value, "GPUPOOL_" + option + "=" + value}
+}
+
+// withSingleMemberEnv sets only options of torchrun, so that the task does not look distributed to other programs.
+func (s Spec) withSingleMemberEnv(env []string) []string {
+	setDefault := func(option string, value int) {
+		if program.Getenv(env, "PET_"+option) == "" {
+			env = slices.Concat(env, torchrunDefault(option, strconv.Itoa(value)))
+		}
+	}
+	if len(s.Devices) > 1 { // Otherwise torchrun starts one rank.
+		setDefault(ranksOption, len(s.Devices))
+	}
+	if s.Gang.Port != 0 { // Otherwise an older torchrun listens on 29500 in every task.
+		setDefault(portOption, s.Gang.Port)
+	}
+	return env
 }
 
 // WithGangEnv adds the rendezvous variables of torch.distributed, torchrun and Lightning to env, a list of KEY=VALUE
 // in which later entries win. It does not override the user's values.
 func (s Spec) WithGangEnv(env []string) []string {
-	// Drop a default that was inherited from the submitting task.
-	if inherited := program.Getenv(env, ranksVariable); inherited != "" {
-		env = slices.DeleteFunc(slices.Clone(env), func(kv string) bool { return slices.Contains(defaultRanks(inherited), kv) })
+	// Drop the defaults that were inherited from the submitting task.
+	for _, option := range []string{ranksOption, portOption} {
+		if inherited := program.Getenv(env, "GPUPOOL_"+option); inherited != "" {
+			entries := torchrunDefault(option, inherited)
+			env = slices.DeleteFunc(slices.Clone(env), func(kv string) bool { return slices.Contains(entries, kv) })
+		}
 	}
 	if len(s.Gang.Hosts) < 2 {
-		if len(s.Devices) > 1 && program.Getenv(env, "PET_NPROC_PER_NODE") == "" { // Otherwise torchrun starts one rank.
-			return slices.Concat(env, defaultRanks(strconv.Itoa(len(s.Devices))))
-		}
-		return env
+		return s.withSingleMemberEnv(env)
 	}
 	values := map[string]string{}
 	for _, kv := range env {

@@ -77,3 +77,17 @@ func TestTorchrunUsesAllGPUsOfOneMember(t *testing.T) {
 		}
 	}
 }
+
+func TestTorchrunGetsThePortOfOneMember(t *testing.T) {
+	with := func(port int, env ...string) []string { return Spec{Gang: Gang{Port: port}}.WithGangEnv(env) }
+	for want, env := range map[string][]string{
+		"20001": with(20001),
+		"1234":  with(20001, "PET_MASTER_PORT=1234"),
+		"20002": with(20002, with(20001)...), // submitted from inside another task
+		"":      with(0, with(20001)...),
+	} {
+		if got := program.Getenv(env, "PET_MASTER_PORT"); got != want || program.Getenv(env, "MASTER_PORT") != "" {
+			t.Errorf("got port %q, want %q and no MASTER_PORT: %q", got, want, env)
+		}
+	}
+}

@@ -22,19 +22,39 @@ const dirPorts = "ports"
 // some members may have ended before others exist.
 const minPortReservation = time.Minute
 
-// setRendezvous fills in the addresses and the port of a gang whose members all run on this machine.
+// setRendezvous fills in the addresses and the port of a gang whose members all run on this machine. A task with one
+// member gets only a port.
 func (r *Runner) setRendezvous(s *runner.Spec) (err error) {
-	if len(s.Gang.Hosts) < 2 {
-		return nil
-	}
-	s.Gang.Peers = slices.Repeat([]string{"127.0.0.1"}, len(s.Gang.Hosts))
 	r.gangPortMu.Lock()
 	defer r.gangPortMu.Unlock()
-	s.Gang.Port, err = r.reservePort(fmt.Sprintf("%d.%d.%d", s.ID.Task, s.ID.Epoch, len(s.Gang.Hosts)))
+	s.Gang.Port, err = r.reservePort(portOwner(*s))
+	if len(s.Gang.Hosts) < 2 {
+		return nil // Most such tasks never use their port, so the lack of one must not stop them.
+	}
+	s.Gang.Peers = slices.Repeat([]string{"127.0.0.1"}, len(s.Gang.Hosts))
 	if err != nil {
 		return fmt.Errorf("cannot reserve a port for task %d: %w", s.ID.Task, err)
 	}
 	return nil
+}
+
+// portOwner is the target of the link that reserves a task's port.
+func portOwner(s runner.Spec) string {
+	return fmt.Sprintf("%d.%d.%d", s.ID.Task, s.ID.Epoch, max(len(s.Gang.Hosts), 1))
+}
+
+// releasePort frees the port of an ended task with one member at once, so that a sweep of short tasks leaves no pile of
+// links for each start to read.
+func (r *Runner) releasePort(s runner.Spec) {
+	if len(s.Gang.Hosts) > 1 {
+		return
+	}
+	r.gangPortMu.Lock()
+	defer r.gangPortMu.Unlock()
+	link := filepath.Join(r.root, dirPorts, strconv.Itoa(s.Gang.Port))
+	if owner, _ := os.Readlink(link); owner == portOwner(s) {
+		_ = os.Remove(link) // Otherwise reservePort removes it later.
+	}
 }
 
 // reservePort returns the port of a gang, choosing one if it has none. It also releases the ports of gangs that have

@@ -64,3 +64,22 @@ func TestGangPorts(t *testing.T) {
 		t.Errorf("port %d is still reserved for a gang that has ended", second)
 	}
 }
+
+func TestSingleMembersNeverShareAPort(t *testing.T) {
+	r := &Runner{root: t.TempDir()}
+	byPort := map[int]runner.Spec{}
+	for task := range uint64(50) {
+		s := runner.Spec{ID: runner.ID{Task: task + 1, Epoch: 1}}
+		err := r.setRendezvous(&s)
+		if _, taken := byPort[s.Gang.Port]; err != nil || taken || s.Gang.Peers != nil {
+			t.Fatalf("task %d got %+v, %v", s.ID.Task, s.Gang, err)
+		}
+		byPort[s.Gang.Port] = s
+	}
+	for _, s := range byPort {
+		r.releasePort(s)
+	}
+	if links, err := os.ReadDir(filepath.Join(r.root, dirPorts)); err != nil || len(links) > 0 {
+		t.Errorf("ports are still reserved: %v, %v", links, err)
+	}
+}

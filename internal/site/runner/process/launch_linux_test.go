@@ -39,7 +39,7 @@ func TestLaunchSpec(t *testing.T) {
 		check(t, r.Start(t.Context(), s))
 		var l protocol.Launch
 		check(t, r.dir(s.ID).Read(protocol.FileSpec, &l))
-		if l.Spec.Stdin != wantStdin || l.User != nil || l.Spec.Gang.Port != 0 || filepath.Dir(l.Cgroup) != r.opts.Cgroup {
+		if l.Spec.Stdin != wantStdin || l.User != nil || l.Spec.Gang.Port == 0 || filepath.Dir(l.Cgroup) != r.opts.Cgroup {
 			t.Errorf("member %d: got %+v", member, l)
 		}
 	}

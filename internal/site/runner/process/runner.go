@@ -368,6 +368,7 @@ func (r *Runner) Forget(_ context.Context, id runner.ID) error {
 	if err := dir.Clear(); err != nil {
 		return fmt.Errorf("member %s cannot be forgotten: %w", id, err)
 	}
+	r.releasePort(l.Spec)
 	// A working directory stays unless it is empty.
 	_ = os.Remove(dir.Path(protocol.DirWork))
 	_ = os.Remove(r.workDirOf(id))
