@@ -340,6 +340,11 @@ func TestKubernetesExplainsQueuedPods(t *testing.T) {
 		harness.Must(t, err)
 		return strings.Contains(string(text), "ahead of it: needs 1 whole GPU")
 	})
+	c.until("its Job has that event too", func() bool {
+		text, err := c.Call(c.ctx, http.MethodGet, "/api/v1/namespaces/research/events?fieldSelector=involvedObject.kind=Job,involvedObject.name=second", nil)
+		harness.Must(t, err)
+		return strings.Contains(string(text), "needs 1 whole GPU")
+	})
 	c.job("research", "huge", 1, 9, "exit", "0")
 	for _, command := range []string{"ps", "queue"} {
 		c.until(command+" lists the pod that can never fit", func() bool {

@@ -7,6 +7,8 @@ import (
 	"time"
 
 	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/types"
 
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/kubeapi"
@@ -67,6 +69,13 @@ type podEvent struct {
 	pod     *corev1.Pod
 	text    string
 	warning bool
+	owner   corev1.ObjectReference // if set, the event is recorded there instead of on the pod
+}
+
+// ownerEvent identifies an event on the owner of pods.
+type ownerEvent struct {
+	owner types.UID
+	text  string
 }
 
 // repeatEventsEvery is less than the hour after which the API server deletes an event.
@@ -75,15 +84,41 @@ const repeatEventsEvery = 45 * time.Minute
 // maxPendingEvents bounds the events that wait to be sent. A dropped one is recorded again later.
 const maxPendingEvents = 1000
 
-// recordEvent queues an event for a gated pod, unless it repeats the last one.
+// recordEvent queues an event for a gated pod and its owners, unless it repeats the last one.
 func (in *Intake) recordEvent(p *corev1.Pod, message string) {
 	in.recordOnce(podEvent{pod: p, text: message})
 }
 
 func (in *Intake) recordOnce(e podEvent) {
-	if in.lastEvent[e.pod.UID] != e.text && in.offer(e) {
+	if in.lastEvent[e.pod.UID] == e.text {
+		return
+	}
+	for _, owner := range in.ownersOf(e.pod) {
+		forOwner := e
+		forOwner.owner = owner
+		key := ownerEvent{owner.UID, e.text}
+		if !in.ownerEvents[key] && !in.offer(forOwner) {
+			return
+		}
+		in.ownerEvents[key] = true
+	}
+	if in.offer(e) {
 		in.lastEvent[e.pod.UID] = e.text
 	}
+}
+
+// ownersOf returns the objects on which a pod's user looks for its state: its controller and, once that is known, the top
+// owner, such as a JobSet or a Deployment.
+func (in *Intake) ownersOf(p *corev1.Pod) []corev1.ObjectReference {
+	ref := metav1.GetControllerOfNoCopy(p)
+	if ref == nil {
+		return nil
+	}
+	owners := []corev1.ObjectReference{{APIVersion: ref.APIVersion, Kind: ref.Kind, Namespace: p.Namespace, Name: ref.Name, UID: ref.UID}}
+	if g := in.groups[in.groupOf[p.UID]]; g != nil && g.Ref.UID != "" && g.Ref.UID != ref.UID {
+		owners = append(owners, g.Ref)
+	}
+	return owners
 }
 
 // queueEvent queues an event for sending, and returns false if the buffer is full. Any goroutine may call it.
@@ -111,7 +146,12 @@ func (in *Intake) sendEvents(ctx context.Context) {
 			if w.warning {
 				eventType = corev1.EventTypeWarning
 			}
-			if err := kubeapi.Retry(ctx, func() error { return in.API.RecordEvent(ctx, kubeapi.ReferenceTo(w.pod), eventType, w.text) }); err != nil {
+			object := kubeapi.ReferenceTo(w.pod)
+			if w.owner.Name != "" {
+				object = w.owner
+				w.text = "pod " + w.pod.Name + ": " + w.text
+			}
+			if err := kubeapi.Retry(ctx, func() error { return in.API.RecordEvent(ctx, object, eventType, w.text) }); err != nil {
 				in.Log.Debug("cannot record an event for a queued pod", "pod", podinfo.FullName(w.pod), "err", err)
 			}
 		}

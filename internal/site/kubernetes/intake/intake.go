@@ -78,6 +78,7 @@ type Intake struct {
 	submitNextTick       map[string]bool      // groups to submit at the next tick, such as gangs that may still grow
 	splitReplicaGroups   map[string]bool      // gangs with mixed pod sizes that are queued as one task per size
 	lastEvent            map[types.UID]string // the text of each gated pod's last event
+	ownerEvents          map[ownerEvent]bool  // recorded since the last resync, so that a gang's pods cause one
 	events               chan podEvent        // waiting to be sent
 	explainedSinceTick   int                  // tasks that were explained on arrival since the last tick
 	publishedAnnotations map[string]string    // what was last written on the server's ServiceAccount, by annotation
@@ -101,6 +102,7 @@ func New(deps Deps, q site.Queue) *Intake {
 		groups:               map[string]*group{},
 		groupOf:              map[types.UID]string{},
 		lastEvent:            map[types.UID]string{},
+		ownerEvents:          map[ownerEvent]bool{},
 		replicaGroupOf:       map[types.UID]string{},
 		submitNextTick:       map[string]bool{},
 		splitReplicaGroups:   map[string]bool{},

@@ -56,6 +56,7 @@ func (in *Intake) resync(ctx context.Context) {
 	noLongerGated := func(uid types.UID, _ string) bool { return !in.Pods.IsGated(uid) }
 	maps.DeleteFunc(in.groupOf, noLongerGated)
 	maps.DeleteFunc(in.lastEvent, noLongerGated)
+	clear(in.ownerEvents)
 	if in.resyncCount%int(repeatEventsEvery/resyncEvery) == 0 {
 		clear(in.lastEvent) // Let unchanged Kubernetes events be recorded again.
 	}
