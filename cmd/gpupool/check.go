@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"time"
 
 	"github.com/gpupool/gpupool/internal/server/access"
 	"github.com/gpupool/gpupool/internal/server/config"
@@ -21,8 +22,19 @@ import (
 // settings, which is empty if there is none.
 const installedVariable = "GPUPOOL_INSTALLED_SETTINGS"
 
+// awaitVariable is set by the chart's test, which also checks that the running server can serve the file's models.
+const awaitVariable = "GPUPOOL_AWAIT_MODELS"
+
+// awaitTimeout allows for the download of a large model. The test's pod has a slightly longer deadline.
+const awaitTimeout = 30 * time.Minute
+
 // checkConfig completes gpupool config: it reads the files and credentials without which the server would not start.
 func checkConfig(ctx context.Context, c config.Config) error {
+	if os.Getenv(awaitVariable) != "" {
+		ctx, cancel := context.WithTimeout(ctx, awaitTimeout)
+		defer cancel()
+		return kubernetes.AwaitModels(ctx, c.Kubernetes.Kubeconfig, modelserving.Digest(c.Models), os.Stderr)
+	}
 	installed := os.Getenv(installedVariable)
 	if installed != "" {
 		c.Kubernetes.Serve, c.Server.Insecure = true, true // The chart's server has these flags.

@@ -95,3 +95,4 @@
 {{- end }}
 {{- end }}
 {{- include "gpupool.check" (list $secret $server) }}
+{{- include "gpupool.test" $server }}

@@ -118,6 +118,16 @@ func (pr *preparer) describe(def *catalog.Model, m *apitype.Model) {
 	}
 }
 
+// outcome reports whether a model's files are still to be prepared, and why that has failed, if it has.
+func (pr *preparer) outcome(def *catalog.Model) (isPending bool, failure string) {
+	pr.mu.Lock()
+	defer pr.mu.Unlock()
+	if p := pr.byModel[def.Name]; p != nil && def.Source != "" {
+		return true, p.failure
+	}
+	return def.LacksCommand(), ""
+}
+
 // needsPreparation reports whether a model has no result that is up to date. m is what is served for it.
 func (pr *preparer) needsPreparation(def *catalog.Model, m *resolvedModel) bool {
 	// Without a pod template there is no volume, so a pod could only find files in its image.

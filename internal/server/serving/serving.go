@@ -180,6 +180,7 @@ func (s *Serving) Run(ctx context.Context) {
 	close(s.ready)
 
 	wg.Go(func() { s.reloader.retryConfigured(ctx) })
+	wg.Go(func() { s.publishDeclared(ctx) })
 	wg.Go(func() { s.pool.followSelectors(ctx, s.endpoint, s.requestSync) })
 	wg.Go(func() {
 		for refresh := time.Tick(flushDelay); ; {
