@@ -52,10 +52,17 @@ func (o occupancy) checkForeignProcesses(c *card, state *protocol.GPUState, now 
 		return fmt.Sprintf("task %d runs %s on it (pid %d) without holding it",
 			strays[0].Owner.Task, processName(strays[0].PID), strays[0].PID)
 	case now.Before(c.foreignUntil):
+		c.foreignUse = foreignEnded
 		return c.foreignUse
 	}
 	return ""
 }
+
+// These explain a cordon during foreignCooldown.
+const (
+	foreignEnded       = "a program outside gpupool has just ended, and may restart"
+	foreignEndedRemedy = "wait up to a minute"
+)
 
 // foreignRemedy ends a cordon for foreign processes.
 const foreignRemedy = "stop that program, or list its name under nvidia.ignore_processes in the server's configuration"

@@ -73,6 +73,9 @@ func TestForeignProcessCordonsGPU(t *testing.T) {
 	if verdict(1) == "" {
 		t.Error("the GPU was uncordoned immediately, so a foreign program run in a loop would lose it")
 	}
+	if why := verdict(1); why != foreignEnded {
+		t.Errorf("just after its end: %s", why)
+	}
 	c := d.card(d.gpuID(1))
 	c.foreignUntil = time.Now()
 	if why := verdict(1); why != "" {

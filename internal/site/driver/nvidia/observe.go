@@ -191,6 +191,9 @@ func (d *Driver) inventory(now time.Time) (driver.Inventory, error) {
 		if c.foreignMiB > 0 && diag.Action == gpu.VerdictNone { // Any other reason keeps models away too.
 			diag.escalate(gpu.VerdictCordon, c.cordonReason, foreignRemedy)
 			diag.ForeignMiB = c.foreignMiB
+			if c.cordonReason == foreignEnded {
+				diag.Remedy = foreignEndedRemedy
+			}
 		}
 		if hostProblem != "" && diag.Action == gpu.VerdictNone {
 			diag.escalate(gpu.VerdictCordon, hostProblem, "reboot the machine")
