@@ -97,10 +97,10 @@ func (r rule) permits(c caller, writes bool) error {
 	switch {
 	case c.Role == work.RoleInference && r.minRole != work.RoleInference:
 		return work.Forbiddenf("this is an inference key of tenant %s, which can only call models", c.Tenant)
-	case !c.Role.AtLeast(r.minRole) && c.isLocalShell():
+	case !c.Role.AtLeast(r.minRole) && c.isLocalShell() && c.AdminGroup != "":
 		return work.Forbiddenf("only %s may do that; you are %s. To join the admins' group (auth.users.admins): "+
-			"sudo usermod -aG gpupool %s, then log in again",
-			describeMinRole(r.minRole), c, c.User.Name)
+			"sudo usermod -aG %s %s, then log in again",
+			describeMinRole(r.minRole), c, c.AdminGroup, c.User.Name)
 	case !c.Role.AtLeast(r.minRole):
 		return work.Forbiddenf("only %s may do that; you are %s", describeMinRole(r.minRole), c)
 	case r.allTenants && !c.seesAllTenants():

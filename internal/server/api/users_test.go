@@ -26,6 +26,7 @@ func TestPeople(t *testing.T) {
 			Peer: auth.Peer{UID: uint32(os.Geteuid()), PID: os.Getpid()}, User: &work.User{Name: name, UID: uid, GID: uid}}
 		if role == work.RoleTenant {
 			id.Tenant = name
+			id.AdminGroup = "wheel"
 		}
 		return id
 	}
@@ -70,6 +71,7 @@ func TestPeople(t *testing.T) {
 	}
 	call("ann", "GET", "/v1/tokens", "", 200, own.ID)
 	call("bob", "GET", "/v1/tokens", "", 200, `"items":[]`)
+	call("bob", "GET", "/v1/audit", "", 403, "usermod -aG wheel bob")
 	call("bob", "DELETE", "/v1/tokens/"+own.ID, "", 404, "no token")
 	call("ann", "DELETE", "/v1/tokens/"+own.ID, "", 204, "")
 	submit := func(who, body string) *work.Spec {

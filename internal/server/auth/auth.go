@@ -36,6 +36,7 @@ type Identity struct {
 	User          *work.User // the user that their tasks run as; nil for the server's default
 	DefaultTenant string     // the tenant that their tasks are charged to, even for an admin; may be empty
 	Owner         string     // "uid N" or "gid N" of that tenant's owner, to detect a reused user name
+	AdminGroup    string     // the Unix group that would make them an admin; may be empty
 }
 
 // Groups maps external groups to roles. The precedence is admin, operator, tenant, viewer: a caller with a tenant

@@ -90,6 +90,7 @@ func (u LocalUsers) Identify(peer Peer) (Identity, error) {
 	}
 	if id.Role == work.RoleTenant {
 		id.Tenant = id.DefaultTenant
+		id.AdminGroup = u.Admins
 	}
 	return id, nil
 }
