@@ -274,7 +274,7 @@ components:
           $ref: "#/components/schemas/GPUCapabilities"
         driver:
           $ref: "#/components/schemas/Verdict"
-          description: Cordon or drain by the driver; only the driver lifts it
+          description: Cordon or drain by the driver; only the driver lifts it, unless it is a precaution
         faults:
           description: Application errors (XIDs) that the hardware reported
           format: int64
@@ -370,6 +370,9 @@ components:
           description: Number of MIG memory slices of the GPU; 0 without MIG
           format: int64
           type: integer
+        warning:
+          description: The precaution that an operator has overruled
+          type: string
         why:
           description: Reason for a health other than ok
           type: string
@@ -4903,6 +4906,11 @@ components:
     TenantSpec:
       additionalProperties: false
       properties:
+        default:
+          description: Drop an existing tenant's own quotas and weight, so that it follows the defaults; no other field may be set
+          type:
+            - boolean
+            - "null"
         guarantee_gpus:
           description: "Guaranteed quota in GPUs: lent to others while unused, and reclaimed by preemption"
           format: double
@@ -5219,6 +5227,9 @@ components:
             - drain
             - broken
           type: string
+        precaution:
+          description: Only another GPU's fault caused it, so uncordon lifts it until the next such fault
+          type: boolean
         why:
           type: string
       required:
@@ -5693,7 +5704,7 @@ paths:
               schema:
                 $ref: "#/components/schemas/Problem"
           description: Error
-      summary: Make a cordoned or drained GPU schedulable again, unless its driver reports it unhealthy
+      summary: Make a cordoned or drained GPU schedulable again, unless it is unhealthy itself
       tags:
         - pool
   /v1/hosts:
