@@ -36,6 +36,10 @@ const (
 	unknownKVMiB  = 8 << 10 // The KV cache of a model whose files cannot be read yet.
 )
 
+// SeveralSleepers is how many sleeping engines a long context or a spare KV cache leaves room for, so that five models
+// can share a GPU.
+const SeveralSleepers = 4
+
 // TypicalRequestTokens is the length of a typical request. Model.KVBytesPerToken is computed at this length, and this
 // many tokens of KV cache are reserved for each of Model.Parallel concurrent requests.
 const TypicalRequestTokens = 2 << 10

@@ -2,6 +2,7 @@ package schedule
 
 import (
 	"cmp"
+	"slices"
 
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/cost"
@@ -39,7 +40,7 @@ func (s *planner) newEngine(gpus slot, m *model, replaces *engine) *engine {
 
 	// The engine has the same footprint on all its GPUs, so take the smallest share that any of them offers. swaps is
 	// true if the engine may have to sleep to make room for other models.
-	footprintMiB, swaps := e.maxFootprintMiB(s.sortedModels), reservedMiB > 0
+	footprintMiB, swaps := min(e.maxFootprintMiB(s.sortedModels), s.footprintBesideSleepers(e)), reservedMiB > 0
 	for _, d := range gpus.devices() {
 		share, fits := e.shareOf(d, reservedMiB)
 		footprintMiB = min(footprintMiB, share)
@@ -66,6 +67,9 @@ func (s *planner) newEngine(gpus slot, m *model, replaces *engine) *engine {
 		cmp.Or(m.maxKVMiB, footprintMiB), // the limit learned from running out of memory, if any
 		max(cmp.Or(memory.TokensMiB(memory.MaxTokens), footprintMiB), e.kvMiB), // the most that the engine would use, if known
 	))
+	if s.isSmallSetUp(e) {
+		e.trimMargin()
+	}
 
 	// Sleeping discards the KV cache on the GPU, and conversations may not fit in it. Offload it to host memory then, but
 	// only if at least half of the needed cache fits there.
@@ -76,6 +80,49 @@ func (s *planner) newEngine(gpus slot, m *model, replaces *engine) *engine {
 		e.offloadMiB = min(spareHostMiB, hostCacheFactor*totalKVMiB)
 	}
 	return e
+}
+
+// isSmallSetUp reports whether an engine is one of a few models on an owned GPU of a workstation's size. Replicas and
+// split models are signs of a server, whose load would soon need a restart for a larger cache.
+func (s *planner) isSmallSetUp(e *engine) bool {
+	return s.hasFewModels() && e.worker.DeviceMiB <= maxWorkstationGPUMiB && !slices.ContainsFunc(s.sortedModels, (*model).needsSeveralGPUs)
+}
+
+func (m *model) needsSeveralGPUs() bool { return m.MaxReplicas > 1 || m.class.gpuCount() > 1 }
+
+func (s *planner) hasFewModels() bool {
+	return !s.cfg.Autoscaled && len(s.sortedModels) <= 1+cost.SeveralSleepers
+}
+
+// footprintBesideSleepers is the most that a new engine may take while models may yet be added. Only a restart takes a
+// KV cache back, so spare memory is left for sleepers until requests have waited for it. Outside small set-ups, the
+// first model leaves room for one, or for several if its context fills the rest, as one does that was cut for them.
+func (s *planner) footprintBesideSleepers(e *engine) int64 {
+	m, capacity := e.model, e.worker.capacity()
+	if !s.hasFewModels() || !m.Memory.CanSleep || m.outgrewCache || m.Memory.DeclaredShare == 1 {
+		return capacity
+	}
+	minMiB, neededMiB := e.footprints()
+	limit := capacity - cost.SeveralSleepers*m.Memory.AsleepMiB()
+	contextFillsGPU := minMiB+m.Memory.AsleepMiB() > limit
+	isOnlyModel := len(s.sortedModels) == 1 && !m.needsSeveralGPUs()
+	switch {
+	case s.isSmallSetUp(e) || isOnlyModel && contextFillsGPU:
+		return max(limit, neededMiB)
+	case isOnlyModel:
+		return max(capacity-cost.AsleepOverheadMiB, neededMiB)
+	}
+	return capacity
+}
+
+// trimMargin gives up as much of the margin on an unmeasured estimate as lets all neighbours sleep. None of them must be
+// stopped on a guess.
+func (e *engine) trimMargin() {
+	estimate := e.model.memory().BaseMiB() + e.kvMiB + e.model.marginMiB
+	room := e.availableMiB(func(x *engine) int64 { return x.asleepMiB })
+	if e.model.Memory.CanSleep && estimate <= room {
+		e.awakeMiB = min(e.awakeMiB, room)
+	}
 }
 
 // maxFootprintMiB is the largest footprint that the engine may have. A pinned engine never sleeps, so it must leave
@@ -173,7 +220,7 @@ func (s *planner) reserveForOthers(e *engine) (gpuMiB, spareHostMiB int64) {
 			hostMiB += stride * size.HostMiB
 			coldModels += stride
 		}
-		if w.canRun(m) && !m.unloaded {
+		if w.canRun(m) { // An unloaded model counts too, since its next request brings it back.
 			neededMiB := cmp.Or(size.AwakeMiB, w.UsableGPUMiB/2)
 			if neededMiB+e.awakeMiB > w.UsableGPUMiB { // It cannot be awake beside e, so leave it only room to sleep.
 				neededMiB = size.AsleepMiB

@@ -57,7 +57,9 @@ type service struct {
 	shedsUntil            work.Time // it counts as overloaded until then; see shedLoad
 	fair                  fairQueue
 	lastUsed              work.Time // when a request last ended, or an engine completed its start
-	unloaded              bool      // by an operator or by its TTL, and not requested since
+	addedAt               work.Time
+	stoppedToShrink       bool // its idle engine was too large, and no other has started since
+	unloaded              bool // by an operator or by its TTL, and not requested since
 
 	home         *worker           // see assignHomes; nil if any will do
 	reservedSlot slot              // engines there were displaced for this model, so it is served first
@@ -77,6 +79,7 @@ type learned struct {
 	kvTokens         int     // the KV cache that its traffic needs, on each replica
 	kvBytesPerToken  int64   // inferred from engine metrics when the model's files are unreadable
 	kvError          float64 // relative error of the KV usage estimate; positive if engines use more
+	outgrewCache     bool    // requests have waited for its KV cache, so that leaves no room for models that may be added
 	needsCopy        bool    // its last engine could not rest on disk, as those of older versions cannot
 	needsHostCache   bool    // it was restarted for one, and its conversations may lapse before that start
 	refusesHostCache bool    // an engine did not take the one that it was offered
@@ -110,6 +113,7 @@ func (s *Scheduler) setModels(all []Model) {
 		x.Pinned = x.Pinned || x.MinReplicas > 0
 		x.StartTimeout = cmp.Or(x.StartTimeout, DefaultStartTimeout)
 		m := cmp.Or(old[x.Name], newModel(x))
+		m.addedAt = cmp.Or(m.addedAt, s.now)
 		s.revise(m, x)
 		m.class = s.class(x.Class.Name)
 		m.applyLearnedMemory()

@@ -56,6 +56,7 @@ func (s *Scheduler) completeChange(e *engine, ev EngineObserved) {
 	if loaded {
 		e.coldStart = e.neededAwake()
 		m.lastUsed = s.now
+		m.stoppedToShrink = false
 		e.worker.startProgressAt = s.now
 		e.stalled = false
 		e.readyAt = s.now

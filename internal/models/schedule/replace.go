@@ -27,6 +27,8 @@ func (s *planner) replacementGain(old, replacement *engine, oldInterference, new
 	if times := m.timesOn(old.worker); times.Sleep+times.Wake > slowSwitchTime {
 		margin = slowMoveMargin * oldInterference
 	}
+	// Where a few models swap in time, a better place is not worth a start among those in use.
+	disturbsSession := s.isSmallSetUp(old) && len(replacement.occupants()) > 0 && !replacement.worker.inLull(s.now)
 	switch {
 	case old.awayFromHome():
 		return 1 / (1 + newInterference)
@@ -34,7 +36,7 @@ func (s *planner) replacementGain(old, replacement *engine, oldInterference, new
 		return 5 + 1/(1+newInterference) // Move off a worker that is being scaled down.
 	case oldInterference-newInterference > margin &&
 		replacement.slot != old.slot &&
-		(oldInterference > tolerableInterference || old.overcrowded(s.now)):
+		(oldInterference > tolerableInterference && !disturbsSession || old.overcrowded(s.now)):
 		return (m.DutyCycle() + m.contentionSensitivity()) * (oldInterference - newInterference) // Move to less crowded GPUs.
 	case newInterference <= oldInterference+margin && s.needsResize(old, replacement.slot):
 		return 1 / (1 + newInterference) // Resize, on GPUs that are not clearly worse.
@@ -83,7 +85,26 @@ func (s *planner) needsResize(e *engine, gpus slot) bool {
 	// An engine shrinks only on its own GPUs, and only if it has memory to spare, or is busy and misses its SLO.
 	mayBeTooLarge := gpus == e.slot &&
 		(e.awakeMiB-needed > marginStepMiB || e.model.DutyCycle() > layout.BusyDutyCycle && e.missesSLO(s.now, restartMissRate))
-	return mayBeTooLarge && s.excessMiB(e) > 0
+	return mayBeTooLarge && s.excessMiB(e) > 0 && !s.shrinkAwaitsLull(e)
+}
+
+// shrinksUnasked reports whether no request would gain at once if an engine were made smaller. On a server with many
+// models, which has no lulls, that applies only to making room for a model that was added since its start.
+func (s *planner) shrinksUnasked(e *engine) bool {
+	isNewer := func(x *engine) bool { return x.model.addedAt >= e.readyAt }
+	nobodySuffers := !e.kvStarved(s.now, maxMissRate) && !e.missesSLO(s.now, restartMissRate)
+	return nobodySuffers && (s.isSmallSetUp(e) || slices.ContainsFunc(e.occupants(), isNewer))
+}
+
+// shrinkAwaitsLull reports whether an engine keeps its size for now, because its GPU is in use. One whose wake has
+// stopped a sleeper does not, since each swap would cost a start.
+func (s *planner) shrinkAwaitsLull(e *engine) bool {
+	hasStoppedSleeper := e.wakeStopsNeighbours() && e.model.class.evictedAt > e.readyAt
+	return s.shrinksUnasked(e) && !e.worker.inLull(s.now) && !hasStoppedSleeper
+}
+
+func (e *engine) wakeStopsNeighbours() bool {
+	return e.awakeMiB > e.availableMiB(func(x *engine) int64 { return x.asleepMiB })
 }
 
 // excessMiB returns the memory per GPU that a smaller replacement would free for the engine's neighbours. It is 0 if
@@ -133,6 +154,7 @@ func (s *Scheduler) restartInPlace() {
 			}
 			m := e.model
 			s.shrinkPinned(e, unplaced)
+			m.outgrewCache = m.outgrewCache || e.kvStarved(s.now, maxMissRate)
 			if e.kvStarved(s.now, restartMissRate) {
 				m.kvTokens = max(m.kvTokens, 2*e.kvTokens())
 			}
@@ -149,14 +171,26 @@ func (s *Scheduler) restartInPlace() {
 			// Wait a few rounds for another worker, unless the restart is quick.
 			waitedEnough := e.missizedRounds > roundsBeforeRestart || m.timesOn(w).Start < m.TTFT/2
 			if waitedEnough && !e.isLastMinimumReplica() && (oversized || e.kvStarved(s.now, restartMissRate)) {
-				next := s.newEngine(e.slot, m, e)
-				m.needsHostCache = m.historyTokens > next.kvTokens()
-				s.beginMove(&move{from: e, why: e.replacementReason(next)}, givingWay)
-				m.reservedSlot = e.slot // The model is served first on the GPUs that it frees.
-				e.noteReplacement(s.now)
+				s.restartResized(e)
 			}
 		}
 	}
+}
+
+// restartResized ends an engine, so that one with another KV cache can have its place.
+func (s *Scheduler) restartResized(e *engine) {
+	m := e.model
+	next := s.newEngine(e.slot, m, e)
+	m.needsHostCache = m.historyTokens > next.kvTokens()
+	mv := &move{from: e, why: e.replacementReason(next)}
+	if s.shrinksUnasked(e) { // The next engine is prewarmed, and such a start gives way to any request.
+		m.stoppedToShrink = true
+		s.beginMove(mv, restarting)
+	} else {
+		s.beginMove(mv, givingWay)
+		m.reservedSlot = e.slot // The model is served first on the GPUs that it frees.
+	}
+	e.noteReplacement(s.now)
 }
 
 // isOversized reports whether an engine holds so much that a smaller one is worth a restart. Any excess is too much if it
@@ -167,8 +201,7 @@ func (s *planner) isOversized(e *engine) bool {
 		return false
 	}
 	isIdleSleeper := e.State() == Asleep && e.idle()
-	wakeStopsNeighbours := isIdleSleeper && e.awakeMiB > e.availableMiB(func(x *engine) int64 { return x.asleepMiB })
-	doesHarm := wakeStopsNeighbours || e.missesSLO(s.now, restartMissRate)
+	doesHarm := isIdleSleeper && e.wakeStopsNeighbours() || e.missesSLO(s.now, restartMissRate)
 	isVeryLarge := excess > e.worker.capacity()/4 && e.idle()
 	return doesHarm || !e.model.inUse(s.now) || isVeryLarge
 }

@@ -11,8 +11,8 @@ import (
 const (
 	// contextStep is the unit, in tokens, of a context that gpupool has shortened.
 	contextStep = 1 << 10
-	// A context beyond longContext tokens must leave room for severalSleepers, so that five models can share a GPU.
-	longContext, severalSleepers = 32 << 10, 4
+	// A context beyond longContext tokens must leave room for cost.SeveralSleepers.
+	longContext = 32 << 10
 )
 
 // Choose sets the GPU count and the context length of a recipe, from which an engine's command is generated. It takes
@@ -43,7 +43,7 @@ func (in Input) Choose(r engine.Recipe, deviceMiB int64, maxGPUs int) engine.Rec
 		r.ContextMayNotFit = !m.Fits(deviceMiB)
 		if in.Kind.MustFitGPU && o.AutoContext && o.KVTokens == 0 { // The command fixes neither the context nor its cache.
 			besideOne := min(in.LongestContext(deviceMiB, m.AsleepMiB()), longContext)
-			besideSeveral := in.LongestContext(deviceMiB, severalSleepers*m.AsleepMiB())
+			besideSeveral := in.LongestContext(deviceMiB, cost.SeveralSleepers*m.AsleepMiB())
 			// Where no useful context leaves room for a sleeper, nothing is gained by a short one.
 			m.ContextTokens = cmp.Or(max(besideOne, besideSeveral), in.LongestContext(deviceMiB, 0), m.ContextTokens)
 		}
