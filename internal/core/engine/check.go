@@ -149,9 +149,10 @@ func (ls *leaseStore) checkResizesAndRestarts() error {
 	return nil
 }
 
-// checkTrust verifies that two tenants share a GPU only through MIG, or in a pool that allowed sharing between tenants
-// when the later lease was placed.
+// checkTrust verifies that two tenants share a GPU only through MIG, as the models and their owner's job, or in a pool
+// that allowed sharing between tenants when the later lease was placed.
 func (ls *leaseStore) checkTrust() error {
+	hostsOwner := func(worker, job *Lease) bool { return worker.task.IsModelWorker() && job.task.Spec.ByOwner }
 	for _, g := range ls.cluster.GPUs {
 		if g.Mode == gpu.ModeMIG || ls.pools.trustsTenants(g.Host) {
 			continue
@@ -163,6 +164,9 @@ func (ls *leaseStore) checkTrust() error {
 				if laterPart == nil || earlierPart == nil ||
 					later.tenant() == earlier.tenant() ||
 					later.Since < earlier.Since { // The loops also visit this pair in the other order.
+					continue
+				}
+				if hostsOwner(earlier, later) || hostsOwner(later, earlier) {
 					continue
 				}
 				// TimeSliced records that the pool allowed sharing when the part was placed. If both were placed at the

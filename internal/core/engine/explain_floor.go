@@ -23,6 +23,14 @@ func (pl *placer) describeOversized(t *Task) string {
 	if t.pool.Floor.Busy {
 		outcome += "; they have had no such pause lately, so it may wait until an admin stops their traffic or turns their floor off"
 	}
+	if pl.couldShareFloor(t.pool, t.request()) {
+		switch {
+		case t.Spec.ByOwner:
+			return describeJoiningModels(t, quiet)
+		case !t.pool.CrossTenantTimeSlicing:
+			outcome += "; only an admin's own jobs share a GPU with the models, unless an admin sets trust: true on pool " + t.pool.Name
+		}
+	}
 	return fmt.Sprintf("it does not fit beside the models' floor of %d GPU(s), and starts once the models are idle %s; %s",
 		len(pl.floorGPUs(t.pool)), quiet, outcome)
 }

@@ -283,7 +283,7 @@ func (ls *leaseStore) recordSharing(p *Part) {
 		case ls.hostAt(p.Host).Info.Sharing == gpu.SharingReplicas:
 			p.Sharing = gpu.SharingReplicas
 		case !s.IsShared(): // A whole GPU or a MIG instance needs none.
-		case p.TimeSliced || ls.hasSeveralUsers(s.GPU): // time-slicing removes the isolation of the other shares too
+		case p.TimeSliced || ls.sharedBetweenTenants(s) || ls.hasSeveralUsers(s.GPU): // time-slicing removes the isolation of the other shares too
 			for _, allocation := range ls.gpuAt(s.GPU).Allocations {
 				if _, sharer := ls.part(allocation.Owner); sharer != nil {
 					sharer.Sharing = ""

@@ -177,7 +177,7 @@ func (lc *lifecycle) send(l *Lease, member int, action work.Action) {
 	case work.CreateSlices, work.Resize:
 		command.Tenant = l.tenant()
 		command.User = l.task.Spec.User
-		command.TimeSlicing = p.TimeSliced
+		command.TimeSlicing = p.TimeSliced || slices.ContainsFunc(p.Slices, lc.sharedBetweenTenants)
 		command.Slices = p.Slices
 		command.GPUIDs = lc.gpuIDs(p.Slices)
 		if action == work.Resize {
@@ -191,7 +191,11 @@ func (lc *lifecycle) send(l *Lease, member int, action work.Action) {
 		command.Devices = p.Devices
 		// If the task requests no host memory, its share of that is in proportion to its share of the host's GPUs.
 		if l.task.Spec.Request.MemMiB == 0 && len(h.GPUs) > 0 {
-			command.HostMemoryShareMiB = h.MemMiB * int64(p.Milli()) / int64(1000*len(h.GPUs))
+			milli := p.Milli()
+			if l.task.wantsOneGPUForModels() { // It may have begun beside a job, and grows when that ends.
+				milli = 1000
+			}
+			command.HostMemoryShareMiB = h.MemMiB * int64(milli) / int64(1000*len(h.GPUs))
 		}
 		if len(l.Parts) > 1 {
 			for _, peer := range l.Parts {

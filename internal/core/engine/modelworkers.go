@@ -183,6 +183,9 @@ func (e *Engine) Leftover(pool string, whole work.Request, minMiB int64) work.Re
 		t.pool.workerMilli > 0 || !t.pool.slicesGPUsFor(work.ModelsTenant) || e.inSight(t) {
 		return whole
 	}
+	if e.placer.restBesideOwner(t) != nil { // The worker gets that at first, and the whole GPU later.
+		return whole
+	}
 	part := whole
 	for part.GPUs, part.GPUMemMiB = 0, 512<<10; part.GPUMemMiB >= minMiB; part.GPUMemMiB -= 1 << 10 {
 		if e.HasSpareGPUs(pool, part) {

@@ -28,6 +28,7 @@ type Holder struct {
 	work.Owner
 	Tenant   string
 	Priority work.Priority
+	Party    Party
 }
 
 // Allocation is an allocated slice and its holder.

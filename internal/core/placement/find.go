@@ -15,6 +15,7 @@ type ModelSet map[int]bool
 type Query struct {
 	Pool            string
 	Tenant          string
+	Party           Party
 	Request         work.Request
 	BlockedModels   ModelSet // models that may not be used, because another task has priority for them
 	OnlyHostPlusOne int      // 1 + the number of the only acceptable host; 0 for any host

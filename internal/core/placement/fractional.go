@@ -25,7 +25,8 @@ func (s *search) findFraction() {
 			if fit.Profile >= 0 { // a MIG instance
 				s.scanPartitioned(mi, fit)
 			} else {
-				s.scanShared(mi, fit)
+				s.scanShared(mi, fit, s.pool.sharingKey(s.query.Tenant))
+				s.scanShared(mi, fit, household)
 			}
 			if i == 0 && mi.free > 0 {
 				s.scanFree(mi, fit)
@@ -96,9 +97,9 @@ func (mi *modelIndex) belowInstanceLimit(g *GPU, p *gpu.Profile) bool {
 	return n < p.MaxPerGPU
 }
 
-// scanShared searches the shared GPUs that the tenant may join, by their free capacity.
-func (s *search) scanShared(mi *modelIndex, fit work.Fit) {
-	shares := mi.bySharingKey[s.pool.sharingKey(s.query.Tenant)]
+// scanShared searches the shared GPUs of one sharing key, by their free capacity.
+func (s *search) scanShared(mi *modelIndex, fit work.Fit, key string) {
+	shares := mi.bySharingKey[key]
 	if shares == nil {
 		return
 	}
@@ -106,7 +107,10 @@ func (s *search) scanShared(mi *modelIndex, fit work.Fit) {
 	if m := mi.geo.Model.MemoryMiB; m > 0 {
 		minFree = max(minFree, int(fit.Share.MemMiB*1000/m)) // Rounds down like shareableMilli; fits does the exact check.
 	}
-	fits := func(n int) bool { return mi.shareFits(s.cluster.GPUs[n], fit, s.cluster.MaxSharers) }
+	fits := func(n int) bool {
+		g := s.cluster.GPUs[n]
+		return mi.shareFits(g, fit, s.cluster.MaxSharers) && (key != household || s.cluster.CanShare(g, &s.query))
+	}
 	for freeMilli := shares.freeMilli.next(minFree); freeMilli >= 0; freeMilli = shares.freeMilli.next(freeMilli + 1) {
 		o := s.fractionOption(mi, fit, gpuState{mode: gpu.ModeShared, unallocatedMilli: freeMilli}, 0 /* hostFreeGPUs */)
 		s.scanBucket(shares.buckets[freeMilli], &o, fits)

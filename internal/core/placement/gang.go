@@ -66,7 +66,7 @@ func (c *Cluster) gangOfWholeGPUs(t *Trial, p *poolIndex, mi *modelIndex, index 
 		}
 		for range membersPerHost {
 			part := work.Part{Host: host, CPUMilli: r.CPUMilli, MemMiB: r.MemMiB, Slices: c.Hosts[host].groupOf(mi).pickFree(r.GPUs)}
-			t.Take(Holder{Owner: work.Owner{Member: len(parts)}, Tenant: q.Tenant}, part)
+			t.Take(q.Holder(len(parts)), part)
 			parts = append(parts, part)
 		}
 	}
@@ -88,7 +88,7 @@ func (c *Cluster) gangOfFractions(t *Trial, p *poolIndex, q Query, n int) []work
 		if !ok {
 			return nil
 		}
-		t.Take(Holder{Owner: work.Owner{Member: i}, Tenant: q.Tenant}, part)
+		t.Take(q.Holder(i), part)
 		parts = append(parts, part)
 	}
 	return parts
@@ -145,7 +145,7 @@ func (s *search) optionOnGPU(mi *modelIndex, g *GPU, fit work.Fit, preferred boo
 	case g.Mode == gpu.ModeMIG && fit.Profile >= 0 && mi.geo.FreeStartsMask(fit.Profile, g.Mask) != 0 &&
 		mi.belowInstanceLimit(g, &mi.geo.Model.Profiles[fit.Profile]):
 		// The partitioned GPU has a free position for one more instance of the profile.
-	case g.Mode == gpu.ModeShared && fit.Profile < 0 && g.SharingKey == s.pool.sharingKey(s.query.Tenant) &&
+	case g.Mode == gpu.ModeShared && fit.Profile < 0 && s.cluster.CanShare(g, &s.query) &&
 		mi.shareFits(g, fit, s.cluster.MaxSharers):
 		// The tenant may join the shared GPU, and its share fits.
 	default:

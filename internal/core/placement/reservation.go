@@ -224,7 +224,7 @@ func (rs *reservationSearch) gpuReadyAt(model int, g *GPU) work.Time {
 				}
 				best = min(best, at)
 			}
-		case g.Mode == gpu.ModeShared && fit.Profile < 0 && g.SharingKey == rs.c.pools[rs.q.Pool].sharingKey(rs.q.Tenant):
+		case g.Mode == gpu.ModeShared && fit.Profile < 0 && rs.c.CanShare(g, &rs.q):
 			// The fit is a share rather than a MIG profile, and this tenant may join the GPU's current users.
 			best = min(best, rs.shareReadyAt(g, ends, fit, m.MemoryMiB))
 		}

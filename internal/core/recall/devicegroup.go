@@ -26,7 +26,7 @@ func (sr *search) cheapestInGroup(group placement.DeviceGroup, q placement.Query
 		// under MPS or time-slicing. Try each fit on each GPU.
 		for _, fit := range q.Request.FractionalFits(group.Model.Model) {
 			for _, n := range group.GPUs {
-				for _, victims := range sr.victimSetsOnGPU(group, sr.cluster.GPUs[n], fit, q.Tenant) {
+				for _, victims := range sr.victimSetsOnGPU(group, sr.cluster.GPUs[n], fit) {
 					if c, allowed := sr.buildVictimSet(victims); allowed && (!ok || c.compare(best) < 0) {
 						best, ok = c, true
 					}
@@ -82,7 +82,7 @@ func (sr *search) leasesOn(n int) (leases []work.Owner) {
 }
 
 // victimSetsOnGPU lists the sets of leases whose preemption lets a slice fit on a GPU.
-func (sr *search) victimSetsOnGPU(group placement.DeviceGroup, g *placement.GPU, fit work.Fit, tenant string) (out [][]work.Owner) {
+func (sr *search) victimSetsOnGPU(group placement.DeviceGroup, g *placement.GPU, fit work.Fit) (out [][]work.Owner) {
 	if !sr.cluster.Usable(g.Number) {
 		return nil
 	}
@@ -109,7 +109,7 @@ func (sr *search) victimSetsOnGPU(group placement.DeviceGroup, g *placement.GPU,
 				out = append(out, overlapping)
 			}
 		}
-	case g.Mode != gpu.ModeMIG && fit.Profile < 0 && !g.IsUnallocated() && sr.cluster.CanShare(g, tenant):
+	case g.Mode != gpu.ModeMIG && fit.Profile < 0 && !g.IsUnallocated() && sr.cluster.CanShare(g, &sr.params.Query):
 		// The request is for a share, so some of the GPU's current leases may be able to stay.
 		if victims, ok := sr.victimsAmongSharers(group, g, fit); ok {
 			out = append(out, victims)

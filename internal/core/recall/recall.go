@@ -74,7 +74,7 @@ func Find(c *placement.Cluster, params SearchParams) (Plan, bool) {
 	memberQuery := params.Query
 	memberQuery.Request.Members = 0 // Ask for a single member instead of the gang.
 	for m := range params.Request.MemberCount() {
-		holder := placement.Holder{Owner: work.Owner{Member: m}, Tenant: params.Tenant}
+		holder := params.Holder(m)
 		if parts := c.Find(memberQuery); parts != nil {
 			sr.trial.Take(holder, parts[0])
 		} else if !sr.placeMember(memberQuery, holder) {
@@ -258,7 +258,7 @@ func (sr *search) minimize() (Plan, bool) {
 		}
 		parts := sr.cluster.Find(sr.params.Query)
 		for m, part := range parts {
-			sr.trial.Take(placement.Holder{Owner: work.Owner{Member: m}, Tenant: sr.params.Tenant}, part)
+			sr.trial.Take(sr.params.Holder(m), part)
 		}
 		if parts == nil || !sr.placeRestarted(victims) {
 			return nil

@@ -49,3 +49,9 @@ type Floor struct {
 	PinnedWorkers []TaskID `json:"pinned_workers,omitempty"`
 	EmptyWorkers  []TaskID `json:"empty_workers,omitempty"` // have no engines, so they are given up first
 }
+
+// SpareMemory is the GPU memory that a model worker could give to a job without ending an engine.
+type SpareMemory struct {
+	MiB     int64 // Without this much, all its models still run and swap as before.
+	IdleMiB int64 // Without this much, each of its present engines can still be awake. It is 0 while the worker is in use.
+}

@@ -187,6 +187,9 @@ type Spec struct {
 	// SignalAll sends it to all processes at once. By default, those that handle it get it before the others.
 	SignalAll bool `json:"signal_all,omitempty"`
 
+	// ByOwner says that an admin submitted the task for their own tenant, so it may share a GPU with the models.
+	ByOwner bool `json:"by_owner,omitempty"`
+
 	Container
 	Elastic
 	Streams

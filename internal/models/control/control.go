@@ -26,6 +26,7 @@ type Pool interface {
 type Controller struct {
 	*schedule.Scheduler
 	Sharing    Sharing // nil if no other tasks use the pool
+	Resizer    Resizer // nil if workers keep their sizes
 	Autoscaled bool    // the pool can gain and lose nodes, so no GPU is kept for later
 
 	pool Pool

@@ -61,6 +61,9 @@ func (c *Controller) share() {
 			c.Sharing.SetFloor(pool, floor)
 			continue // Any answer below would rest on the old floor.
 		}
+		if c.resizeWorkers(pool, idle) {
+			continue // No worker is drained for a job that is about to run beside it.
+		}
 		task, workers := c.Sharing.Reclaim(pool, idle)
 		for _, id := range workers {
 			if c.classOf[id] != nil && !c.leaving[id] {

@@ -89,7 +89,8 @@ type Options struct {
 	OnTried      func(schedule.RevisionTried)
 	// TasksWillMakeRoom reports whether a queued worker will soon get GPUs that other tasks hold. It may be nil.
 	TasksWillMakeRoom func(worker work.TaskID) bool
-	// Sharing and Autoscaled are those of control.Controller.
+	// Resizer, Sharing and Autoscaled are those of control.Controller.
+	Resizer    control.Resizer
 	Sharing    control.Sharing
 	Autoscaled bool
 }
@@ -149,6 +150,7 @@ func New(o Options) *Endpoint {
 	}
 	e.control = control.New(o.Scheduler, controlledPool{e})
 	e.control.Sharing, e.control.Autoscaled = o.Sharing, o.Autoscaled
+	e.control.Resizer = o.Resizer
 	e.catalogue.Store(&Catalogue{})
 	return e
 }

@@ -8,11 +8,14 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// whyShutOut explains that pinned models leave a model no room on any GPU that it can get, or returns "". It names only
-// the models that the tenant may use.
+// whyShutOut explains that pinned models or jobs leave a model no room on any GPU that it can get, or returns "". It
+// names only the models that the tenant may use.
 func (e *Endpoint) whyShutOut(m *Model, tenant string) string {
 	if e.Autoscaled {
 		return ""
+	}
+	if why := e.whyNoRoomBesideJobs(m); why != "" {
+		return why
 	}
 	pinned := e.Scheduler.ShutOutBy(m.engineName())
 	if pinned == nil || e.mayGetWorker(m.Class) {

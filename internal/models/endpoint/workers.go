@@ -24,6 +24,9 @@ func (e *Endpoint) syncWorkers() <-chan struct{} {
 			e.workers[id] = e.newLink(t)
 			e.releaseIfUnused(e.workers[id])
 		}
+		if l := e.workers[id]; l != nil && t.Running && l.SliceMiB != t.SliceMiB {
+			l.resize(t.SliceMiB)
+		}
 		if l := e.workers[id]; l != nil && t.Running && !slices.Equal(l.GPUs, t.GPUs) {
 			if l.GPUs = t.GPUs; l.registered {
 				e.step(l.describe(nil))

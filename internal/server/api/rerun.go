@@ -37,6 +37,7 @@ func (s *taskAPI) rerunTask(ctx context.Context, in *struct {
 		return nil, err
 	}
 	ev.Spec.Trace = in.trace()
+	ev.Spec.ByOwner = ev.Spec.ByOwner && s.isOwner(ctx, ev.Spec.Tenant)
 	if err := s.checkAdmission(callerFrom(ctx), &ev.Spec); err != nil {
 		return nil, err
 	}

@@ -50,6 +50,7 @@ func (s *submitter) submitSpec(ctx context.Context, spec work.Spec, idempotencyK
 		return out, err
 	}
 	s.resolvePool(&spec)
+	spec.ByOwner = s.isOwner(ctx, spec.Tenant)
 	if err := s.checkAdmission(callerFrom(ctx), &spec); err != nil {
 		return out, err
 	}
@@ -147,6 +148,16 @@ func (s *submitter) resolveTenant(ctx context.Context, spec *work.Spec) error {
 	}
 	spec.Tenant = tenants[0]
 	return nil
+}
+
+// isOwner reports whether the caller is an admin of a single server, and a tenant is their own. For an admin without
+// one, that is DefaultTenant. The Unix user says nothing, because several tenants' tasks may run as one.
+func (s *submitter) isOwner(ctx context.Context, tenant string) bool {
+	c := callerFrom(ctx)
+	if !c.Role.AtLeast(asAdmin) || !c.seesAllTenants() || s.Loop.OnKubernetes() {
+		return false
+	}
+	return tenant == cmp.Or(c.DefaultTenant, DefaultTenant)
 }
 
 // resolveUser fills in the Unix user of a task: its submitter, else the user for whom its tenant was created. A caller

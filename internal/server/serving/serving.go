@@ -105,6 +105,7 @@ func New(o Options) *Serving {
 		Sharing:           &sharing{Loop: o.Loop},
 		TasksWillMakeRoom: func(worker work.TaskID) bool { return o.Loop.TasksWillMakeRoom(worker) },
 		Autoscaled:        autoscaled,
+		Resizer:           workerResizer(o),
 		OnReport:          s.History.Observe,
 		OnTransition:      s.recordTransition,
 		OnTried:           s.queueOutcome,

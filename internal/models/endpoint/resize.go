@@ -1,0 +1,33 @@
+package endpoint
+
+import "fmt"
+
+// resize applies a new size of the worker's slice, as when a job starts or ends beside it.
+func (l *workerLink) resize(sliceMiB int64) {
+	l.SliceMiB = sliceMiB
+	if l.registered {
+		l.capacity = l.measureCapacity()
+		l.sendDesiredState()
+		l.e.step(l.describe(nil))
+	}
+}
+
+// whyNoRoomBesideJobs explains that jobs leave a model too little of each GPU that it can get, or returns "".
+func (e *Endpoint) whyNoRoomBesideJobs(m *Model) string {
+	base := e.models[m.engineName()]
+	if base == nil || base.Class.Request.GPUs != 1 || e.hasEngine(base.Name) {
+		return ""
+	}
+	var mostMiB int64
+	for _, l := range e.workers { // map order is irrelevant: a maximum
+		if l.SliceMiB == l.DeviceMiB && l.DeviceMiB > 0 {
+			return ""
+		}
+		mostMiB = max(mostMiB, l.SliceMiB)
+	}
+	if mostMiB == 0 || base.Memory.LeastMiB <= mostMiB || !e.hasWorker(base.Class.String()) || e.mayGetWorker(base.Class) {
+		return ""
+	}
+	return fmt.Sprintf("it needs at least %.1f GiB of GPU memory, and jobs leave %.1f GiB: try again when they have ended (gpupool ps)",
+		float64(base.Memory.LeastMiB)/1024, float64(mostMiB)/1024)
+}
