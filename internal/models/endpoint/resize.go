@@ -1,6 +1,10 @@
 package endpoint
 
-import "fmt"
+import (
+	"fmt"
+
+	"github.com/gpupool/gpupool/internal/core/work"
+)
 
 // resize applies a new size of the worker's slice, as when a job starts or ends beside it.
 func (l *workerLink) resize(sliceMiB int64) {
@@ -15,7 +19,7 @@ func (l *workerLink) resize(sliceMiB int64) {
 // whyNoRoomBesideJobs explains that jobs leave a model too little of each GPU that it can get, or returns "".
 func (e *Endpoint) whyNoRoomBesideJobs(m *Model) string {
 	base := e.models[m.engineName()]
-	if base == nil || base.Class.Request.GPUs != 1 || e.hasEngine(base.Name) {
+	if e.Resizer == nil || base == nil || base.Class.Request.GPUs != 1 || e.hasEngine(base.Name) {
 		return ""
 	}
 	var mostMiB int64
@@ -28,6 +32,25 @@ func (e *Endpoint) whyNoRoomBesideJobs(m *Model) string {
 	if mostMiB == 0 || base.Memory.LeastMiB <= mostMiB || !e.hasWorker(base.Class.String()) || e.mayGetWorker(base.Class) {
 		return ""
 	}
+	if e.isWorkerGrowing() {
+		return ""
+	}
 	return fmt.Sprintf("it needs at least %.1f GiB of GPU memory, and jobs leave %.1f GiB: try again when they have ended (gpupool ps)",
 		float64(base.Memory.LeastMiB)/1024, float64(mostMiB)/1024)
+}
+
+// isWorkerGrowing has workers take back what jobs have just left, and reports whether one is about to have more.
+func (e *Endpoint) isWorkerGrowing() bool {
+	for id := range e.workers { // map order is irrelevant: any will do
+		if e.Resizer(id, work.SpareMemory{}) {
+			return true
+		}
+	}
+	tasks, _ := e.Pool.Tasks()
+	for _, t := range tasks {
+		if l := e.workers[t.ID.TaskID()]; l != nil && t.SliceMiB > l.SliceMiB {
+			return true
+		}
+	}
+	return false
 }
