@@ -1,6 +1,8 @@
 package models
 
 import (
+	"io"
+	"os"
 	"strings"
 	"testing"
 
@@ -22,5 +24,15 @@ func TestAnswerIsPrintedWithoutEscapeCodes(t *testing.T) {
 		p := answerPrinter{out: &out, notes: &notes, onFirst: func() {}}
 		unittest.Contains(t, what, p.print(strings.NewReader(c.events)), c.err)
 		unittest.Equal(t, what, []string{out.String(), notes.String()}, []string{c.out, c.notes})
+	}
+}
+
+func TestPasteAfterTypedTextIsOnePrompt(t *testing.T) {
+	e := newLineEditor(os.Stdin, io.Discard)
+	e.input.in.Reset(strings.NewReader("Summarise: \x1b[200~one\rtwö\x1b[201~\r\x1b[200~a\rb\x1b[201~\rtyped\r"))
+	for _, want := range [][]string{{"Summarise: one", "twö"}, {"a", "b"}, {"typed"}} {
+		lines, err := e.readLines()
+		unittest.Equal(t, "error", err, nil)
+		unittest.Equal(t, "prompt", lines, want)
 	}
 }

@@ -110,17 +110,19 @@ func (p *answerPrinter) endLine() {
 // lineEditor reads prompts from a terminal, with editing and a history.
 type lineEditor struct {
 	*term.Terminal
-	echo io.Writer
-	fd   int
+	input *pasteReader
+	echo  io.Writer
+	fd    int
 }
 
 const chatPrompt, pastePrompt = ">>> ", "... "
 
 func newLineEditor(in *os.File, echo io.Writer) lineEditor {
+	input := &pasteReader{in: bufio.NewReader(in)}
 	return lineEditor{term.NewTerminal(struct {
 		io.Reader
 		io.Writer
-	}{in, echo}, chatPrompt), echo, int(in.Fd())}
+	}{input, echo}, chatPrompt), input, echo, int(in.Fd())}
 }
 
 // read returns a prompt, which has several lines if they were pasted. The error is io.EOF after Ctrl-D or Ctrl-C. The
@@ -140,15 +142,9 @@ func (e lineEditor) read(ctx context.Context) (string, error) {
 	var lines []string
 	done := make(chan error, 1)
 	go func() {
-		for {
-			line, err := e.ReadLine()
-			if lines = append(lines, line); !errors.Is(err, term.ErrPasteIndicator) {
-				e.SetPrompt(chatPrompt)
-				done <- err
-				return
-			}
-			e.SetPrompt(pastePrompt)
-		}
+		var err error
+		lines, err = e.readLines()
+		done <- err
 	}()
 	select {
 	case <-ctx.Done():
@@ -159,4 +155,47 @@ func (e lineEditor) read(ctx context.Context) (string, error) {
 		}
 		return strings.Join(lines, "\n"), err
 	}
+}
+
+// readLines reads up to the first line end that was typed, not pasted.
+func (e lineEditor) readLines() (lines []string, err error) {
+	defer e.SetPrompt(chatPrompt)
+	for {
+		line, err := e.ReadLine()
+		lines = append(lines, line)
+		if err != nil && !errors.Is(err, term.ErrPasteIndicator) {
+			return lines, err
+		}
+		if !e.input.inPaste {
+			return lines, nil
+		}
+		e.SetPrompt(pastePrompt)
+	}
+}
+
+// pasteReader follows a terminal's markers of a bracketed paste. Package term reports a paste only if it began on an empty
+// line.
+type pasteReader struct {
+	in      *bufio.Reader
+	last    string // as many bytes as a marker has
+	inPaste bool
+}
+
+// Read stops at the end of a line, so that inPaste describes the line that the editor has just returned.
+func (r *pasteReader) Read(p []byte) (n int, err error) {
+	const begin, end = "\x1b[200~", "\x1b[201~"
+	for n < len(p) && (n == 0 || r.in.Buffered() > 0) {
+		b, err := r.in.ReadByte()
+		if err != nil {
+			return n, err
+		}
+		p[n] = b
+		n++
+		r.last = r.last[max(len(r.last)+1-len(begin), 0):] + string([]byte{b})
+		r.inPaste = r.last == begin || r.inPaste && r.last != end
+		if b == '\r' || b == '\n' {
+			break
+		}
+	}
+	return n, nil
 }
