@@ -176,6 +176,10 @@ func flagError(c *cobra.Command, err error) error {
 		return cmdenv.Usagef("--to: expected a number from gpupool models history, got %q", bad.GetValue())
 	}
 	if unknown != nil {
+		isContext := slices.Contains([]string{"c", "ctx-size", "num-ctx", "max-model-len"}, unknown.GetSpecifiedName())
+		if isContext && c.Flags().Lookup("context-length") != nil {
+			return cmdenv.Usagef("%w: use --context-length, or give the engine's own flags after --", err)
+		}
 		if near := similarFlag(c, unknown.GetSpecifiedName()); near != "" {
 			return cmdenv.Usagef("unknown flag --%s: did you mean --%s? See %s --help", unknown.GetSpecifiedName(), near, c.CommandPath())
 		}

@@ -23,11 +23,17 @@ var sections = []struct{ title, commands string }{
 // foreignCommands maps the commands of other tools to ours.
 func foreignCommands() map[string]string {
 	return map[string]string{
-		"kill": "cancel", "stop": "cancel", "scancel": "cancel", "rm": "cancel", "list": "ps", "ls": "ps", "status": "ps", "squeue": "ps",
+		"kill": "cancel", "scancel": "cancel", "list": "ps", "ls": "ps", "status": "ps", "squeue": "ps",
 		"sinfo": "gpus", "nvidia-smi": "gpus", "srun": "run", "sbatch": "slurm sbatch", "start": "run", "inspect": "show", "describe": "show",
 		"why": "show", "watch": "top", "users": "tenants", "init": "serve", "install": "service install",
 		"drain": "gpus drain", "cordon": "gpus cordon", "uncordon": "gpus uncordon", "hosts drain": "gpus drain", "hosts cordon": "gpus cordon", "requeue": "task requeue",
 		"sacct": "ps -a", "sacctmgr": "quota", "sshare": "quota", "scontrol": "slurm scontrol", "salloc": "run -it bash",
+
+		// These are Ollama's.
+		"stop": "cancel for a task, or gpupool models unload for a model", "rm": "cancel for a task, or gpupool models remove for a model",
+		"pull": "models add", "create": "models add", "chat": "models chat", "cp": "models set NAME --alias OTHER",
+		"models pull": "models add", "models create": "models add", "models run": "models chat", "models stop": "models unload",
+		"models ps": "models", "models cp": "models set NAME --alias OTHER", "models serve": "serve",
 	}
 }
 

@@ -53,6 +53,8 @@ func TestTree(t *testing.T) {
 		args []string
 		want string
 	}{
+		{[]string{"models", "pull", "x"}, "try gpupool models add"}, {[]string{"stop", "chat"}, "gpupool models unload"},
+		{[]string{"models", "set", "m", "--ctx-size", "8"}, "use --context-length"},
 		{[]string{"kill", "3"}, "try gpupool cancel"}, {[]string{"squeue"}, "try gpupool ps"}, {[]string{"lab", "nonsense"}, "see gpupool lab --help"}, {[]string{"ps", "x"}, `gpupool ps takes no "x"`},
 	} {
 		if code, _, errs := runApp(t.Context(), x.args...); code != cmdenv.ExitUsage || !strings.Contains(errs, x.want) {

@@ -164,6 +164,9 @@ func (a *app) makeToken(ctx context.Context, api *client.Client, s apitype.Token
 	if err != nil {
 		return err
 	}
+	if s.Role == "inference" && s.ExpiresIn == "" && t.Expires != nil && !a.Structured() {
+		defer a.PrintErrln("note: a chat front end stops working when its key expires; give --expires never for one that stays")
+	}
 	return a.showToken(t)
 }
 
