@@ -190,19 +190,43 @@ func (a *app) modelShow() *cobra.Command {
 		Use:   "show NAME",
 		Short: "Show a model's state, definition and usage",
 		Args:  cobra.ExactArgs(1),
-		RunE: cmdenv.Query(a.Env, func(ctx context.Context, api *client.Client, args []string) (apitype.Model, error) {
-			return api.Model(ctx, args[0])
-		}, showModel),
+		RunE: a.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
+			m, err := api.Model(ctx, args[0])
+			if err != nil {
+				return err
+			}
+			return a.Print(m, func(w io.Writer, _ bool) { showModel(w, m, recentRequests(ctx, api, m.ID)) })
+		}),
 	}
 }
 
-func showModel(w io.Writer, m apitype.Model, _ bool) {
+// recentRequests samples a model's requests of the last hour. It returns none if the caller may not read the log.
+func recentRequests(ctx context.Context, api *client.Client, model string) (sample []apitype.ModelRequest) {
+	left := 2000 // A busy server's log would take long to read.
+	for r, err := range api.ModelRequests(ctx, "1h") {
+		if left--; err != nil || left < 0 {
+			break
+		}
+		if r.Model == model {
+			sample = append(sample, r)
+		}
+	}
+	return sample
+}
+
+func showModel(w io.Writer, m apitype.Model, recent []apitype.ModelRequest) {
 	rows := [][]string{{"Model", m.ID}, {"State", stateOf(m)}, {"Requests", fmt.Sprintf("%d running, %d waiting", m.Running, m.Waiting)}}
 	if reason := reasonOf(m); reason != "" {
 		rows = append(rows, []string{"Reason", reason})
 	}
 	if m.Kind != "" {
 		rows = append(rows, []string{"Kind", m.Kind})
+	}
+	if m.ContextLength > 0 {
+		rows = append(rows, []string{"Context", fmt.Sprintf("%d tokens", m.ContextLength)})
+	}
+	if speed := tokensPerSecond(recent...); speed != "" {
+		rows = append(rows, []string{"Speed", speed + " tokens/s for a request, in the last hour"})
 	}
 	if len(m.Aliases) > 0 {
 		rows = append(rows, []string{"Aliases", strings.Join(m.Aliases, ", ")})
@@ -282,11 +306,17 @@ func specRows(m apitype.Model) (rows [][]string) {
 		{"Source", cmp.Or(s.Source, latestRevision(m).Spec.Source)}, {"Command", strings.Join(s.Command, " ")},
 		{"User", m.RunsAs}, {"Image", s.Image}, {"Volumes", strings.Join(s.Volumes, ", ")}, {"Directory", s.Dir}, {"Secrets", strings.Join(s.Secrets, ", ")},
 		{"Idle TTL", s.TTL}, {"Start timeout", s.StartTimeout}, {"Wait timeout", s.WaitTimeout}, {"Stall timeout", s.StallTimeout}, {"For", strings.Join(s.Tenants, ", ")},
-		{"Unloads", strings.Join(s.Unloads, ", ")}, {"Node selector", work.FormatSelector(s.NodeSelector)},
+		{"Strips", strings.Join(s.StripParams, ", ")}, {"Unloads", strings.Join(s.Unloads, ", ")}, {"Node selector", work.FormatSelector(s.NodeSelector)},
 	} {
 		if row[1] != "" {
 			rows = append(rows, row)
 		}
+	}
+	if len(s.SetParams) > 0 {
+		rows = append(rows, []string{"Parameters", fieldText(*s, "set_params")})
+	}
+	if len(s.Presets) > 0 {
+		rows = append(rows, []string{"Presets", fieldText(*s, "presets")})
 	}
 	for _, line := range fitLines(m.Fit) {
 		rows = append(rows, []string{"Memory", line})

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"iter"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -27,7 +28,8 @@ gpupool lab plan reads. A tenant sees only its own requests. Prompts and answers
 Refused requests are logged with their cause, up to 60 a minute for each key.
 
 Times are in seconds. A request waits in the QUEUE, and for its engine to START or WAKE; TTFT
-includes those. PAUSED is how long its engine was swapped out during the answer.`,
+includes those. PAUSED is how long its engine was swapped out during the answer. IN and OUT are
+tokens, and together the context that it used. TOK/S is the speed of the answer.`,
 		Example: `  gpupool models requests
   gpupool models requests --failed --model chat
   gpupool models requests -o csv >requests.csv`,
@@ -119,14 +121,34 @@ func (a *app) printRequests(all iter.Seq2[apitype.ModelRequest, error]) error {
 	return err
 }
 
+// tokensPerSecond formats the speed of some answers, without their waits and pauses, or returns "". The time of an answer
+// that was not streamed includes its prefill.
+func tokensPerSecond(all ...apitype.ModelRequest) string {
+	var tokens, seconds float64
+	for _, r := range all {
+		n, waited := r.Answer, r.QueueS+r.StartS+r.WakeS
+		if r.TTFTS > 0 {
+			n, waited = n-1, r.TTFTS
+		}
+		if took := r.TotalS - waited - r.PausedS; n > 0 && took > 0 {
+			tokens += float64(n)
+			seconds += took
+		}
+	}
+	if tokens == 0 {
+		return ""
+	}
+	return fmt.Sprintf("%.1f", tokens/seconds)
+}
+
 func showRequests(w io.Writer, width int, all []apitype.ModelRequest) {
 	var rows [][]string
 	for _, r := range all {
 		row := []string{r.At.Local().Format("15:04:05"), cmp.Or(r.Model, "–"), r.Tenant, cmp.Or(r.KeyName, r.Key), r.Status, r.Verdict}
 		numbers := fmt.Sprintf("%d %d %.2f %.2f %.2f %.2f %.2f %.2f",
 			r.Prompt, r.Answer, r.QueueS, r.StartS, r.WakeS, r.TTFTS, r.PausedS, r.TotalS)
-		rows = append(rows, append(row, strings.Fields(numbers)...))
+		rows = append(rows, slices.Concat(row, strings.Fields(numbers), []string{cmp.Or(tokensPerSecond(r), "–")}))
 	}
-	format.FitTable(w, width, strings.Fields("TIME MODEL TENANT KEY STATUS VERDICT IN OUT QUEUE START WAKE TTFT PAUSED TOTAL"),
-		rows, "TENANT", "KEY", "IN", "OUT")
+	format.FitTable(w, width, strings.Fields("TIME MODEL TENANT KEY STATUS VERDICT IN OUT QUEUE START WAKE TTFT PAUSED TOTAL TOK/S"),
+		rows, "TENANT", "KEY", "IN", "OUT", "VERDICT")
 }

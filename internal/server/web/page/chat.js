@@ -2,7 +2,7 @@
 import { Conversation } from './conversation.js';
 import { el, fill } from './dom.js';
 import { markdown } from './markdown.js';
-import { breakdown, seconds } from './modelrequests.js';
+import { breakdown, seconds, speed } from './modelrequests.js';
 import { noModels } from './models.js';
 import { call } from './net.js';
 import { setFilters } from './place.js';
@@ -112,7 +112,7 @@ function turnElement(turn, talk, models) {
     reasoning && el('details', null, el('summary', null, streaming && !answer ? 'Reasoning…' : 'Reasoning'), el('p', { class: 'dim' }, reasoning)),
     el('div', { class: 'answer' }, markdown(answer)),
     turn.error && el('p', { role: 'alert', class: 'fault banner' }, turn.error),
-    el('div', { class: 'row afterword' }, el('span', { class: 'dim' }, statusText(turn, models)), turn.timing && timing(turn.timing),
+    el('div', { class: 'row afterword' }, el('span', { class: 'dim' }, statusText(turn, models)), turn.timing && timing(turn.timing, models),
       !talk.running && turn === talk.turns.at(-1) && el('button', { class: 'link', 'data-key': 'retry', onclick: () => talk.retry() }, 'Try again')));
 }
 
@@ -126,7 +126,9 @@ function statusText({ state, answer, reasoning, model }, models) {
   return `The model is starting: ${span(starting.starting_s)}${starting.start_s ? ` of about ${span(starting.start_s)}` : ''}…`;
 }
 
-function timing(request) {
+function timing(request, models) {
+  const limit = models?.find((model) => model.id === request.model)?.context_length;
+  const context = `context ${request.prompt_tokens + request.completion_tokens}${limit ? ` of ${limit}` : ''}`;
   const summary = `TTFT ${seconds(request.ttft_s)} · ${count(request.completion_tokens, 'token')} · ${seconds(request.total_s)} in all`;
-  return el('details', { class: 'timing' }, el('summary', null, summary), breakdown(request, request.total_s));
+  return el('details', { class: 'timing' }, el('summary', null, `${summary} · ${speed(request)} tokens/s · ${context}`), breakdown(request, request.total_s));
 }

@@ -14,6 +14,13 @@ export function ttft(requests) {
   return times.length ? [0.5, 0.95].map((q) => seconds(times[Math.ceil(q * times.length) - 1])).join(' / ') : '–';
 }
 
+// speed writes the tokens per second of an answer, without its waits and pauses.
+export function speed(r) {
+  const tokens = r.completion_tokens - (r.ttft_s ? 1 : 0);
+  const took = r.total_s - (r.ttft_s || r.queue_s + r.start_s + r.wake_s) - r.paused_s;
+  return tokens > 0 && took > 0 ? (tokens / took).toFixed(1) : '–';
+}
+
 // goodShare rounds down, so that one bad request never reads as 100 %.
 export function goodShare(good, judged) {
   if (!judged) return '–';
@@ -30,6 +37,7 @@ export function requestTable(requests) {
     { name: 'Tokens in / out', class: 'n', cell: (r) => `${num(r.prompt_tokens)} / ${num(r.completion_tokens)}` },
     { name: 'TTFT', class: 'n', cell: (r) => seconds(r.ttft_s) },
     { name: 'Total', class: 'n', cell: (r) => seconds(r.total_s) },
+    { name: 'Tokens/s', class: 'n', cell: speed },
     { name: 'Where the time went', class: 'wide', cell: (r) => breakdown(r, longest) },
   ], requests, 'No such request since the server started.');
 }
