@@ -78,8 +78,12 @@ func (a *app) addModel(ctx context.Context, api *client.Client, s apitype.ModelS
 		s.Tenants = before.Spec.Tenants
 		fmt.Fprintf(&notes, "note: it stays restricted to %s; models set --unset for opens it to all tenants\n", strings.Join(s.Tenants, ", "))
 	}
+	keepRaisedContext(before, &s)
 	m, err := api.PutModel(ctx, s)
 	a.endHold()
+	if err == nil {
+		m, err = raiseSavedContext(ctx, api, m, s.ContextLength)
+	}
 	if err != nil {
 		return err
 	}
@@ -97,6 +101,7 @@ func (a *app) addModel(ctx context.Context, api *client.Client, s apitype.ModelS
 	}
 	lines := append([]string{fmt.Sprintf("model %s is served at %s/v1, with a token of gpupool as the API key", m.ID, strings.TrimSuffix(address, "/"))},
 		launchLines(m)...)
+	lines = append(lines, contextLines(before, m, s.ContextLength)...)
 	if m.Kind == apitype.KindChat {
 		lines = append(lines, "Try it: gpupool models chat "+shellWord(m.ID))
 	}

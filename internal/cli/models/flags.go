@@ -71,7 +71,7 @@ Requests and the model list: param preset strip upstream-name context-length unl
 	f.StringVar(&s.StallTimeout, "stall-timeout", "",
 		"restart an engine after this long without progress, or none (default 1m; more if computing)")
 	f.BoolVar(&s.Unlisted, "unlisted", false, "leave it out of /v1/models")
-	f.IntVar(&s.ContextLength, "context-length", 0, "context length to list in /v1/models (default: detected)")
+	f.IntVar(&s.ContextLength, "context-length", 0, "raise a context that gpupool chose; otherwise the most that /v1/models lists")
 	f.StringVar(&s.UpstreamName, "upstream-name", "", "model name to send to the engine (default: the one that it lists)")
 	f.StringSliceVar(&s.StripParams, "strip", nil, "parameter to remove from each request")
 	f.StringArrayVar(&m.params, "param", nil, "parameter to set in each request: KEY=JSON, or KEY=TEXT")

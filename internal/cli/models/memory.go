@@ -98,7 +98,7 @@ func fitLines(fit *apitype.ModelFit) []string {
 	if len(fit.Beside) > 0 {
 		names := format.AbbreviateNames(fit.Beside)
 		if len(fit.Beside) > 1 { // Each fits beside it, but they may not all fit together.
-			names = "any one of " + names
+			names = "each of " + names
 		}
 		lines = append(lines, "It can be awake beside "+names+".")
 	}

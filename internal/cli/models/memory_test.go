@@ -9,8 +9,8 @@ import (
 
 func TestFitPromisesOneNeighbourAtATime(t *testing.T) {
 	for want, beside := range map[string][]string{
-		"It can be awake beside a.":               {"a"},
-		"It can be awake beside any one of a, b.": {"a", "b"},
+		"It can be awake beside a.":            {"a"},
+		"It can be awake beside each of a, b.": {"a", "b"},
 	} {
 		unittest.Equal(t, "lines", fitLines(&apitype.ModelFit{Summary: "It fits.", Beside: beside}), []string{"It fits.", want})
 	}

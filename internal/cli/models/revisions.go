@@ -16,6 +16,7 @@ import (
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 	"github.com/gpupool/gpupool/internal/cli/format"
+	"github.com/gpupool/gpupool/internal/models/engine"
 	"github.com/gpupool/gpupool/internal/models/hub"
 )
 
@@ -96,7 +97,7 @@ script and configuration file as they were. Its weights must be unmodified, or c
 		if err != nil {
 			return err
 		}
-		changes := describeChanges(before, m)
+		changes := describeChanges(before, m, "its earlier content")
 		switch {
 		case latestRevision(m).Number != latestRevision(before).Number:
 			return a.reportRevision(ctx, api, m, wait, changes...)
@@ -135,11 +136,14 @@ func (a *app) reportRevision(ctx context.Context, api *client.Client, m apitype.
 	return a.reportModel(ctx, api, m, wait, append([]string{fmt.Sprintf("model %s: revision %d (%s)", m.ID, r.Number, r.Cause)}, changes...)...)
 }
 
-// describeChanges returns a line for each setting or file in which a model differs from what it was.
-func describeChanges(before, after apitype.Model) (lines []string) {
+// describeChanges returns a line for each setting or file in which a model differs from what it was. content says
+// what such a file has now.
+func describeChanges(before, after apitype.Model, content string) (lines []string) {
 	was, is := latestRevision(before), latestRevision(after)
-	for _, field := range is.Spec.Diff(was.Spec) {
-		if field != "source_path" {
+	fields := is.Spec.Diff(was.Spec)
+	was.Spec.Env, is.Spec.Env = changedVariables(was.Spec.Env, is.Spec.Env), changedVariables(is.Spec.Env, was.Spec.Env)
+	for _, field := range fields {
+		if field != "source_path" && fieldText(was.Spec, field) != fieldText(is.Spec, field) {
 			lines = append(lines, fmt.Sprintf("  %s: %s → %s", field, fieldText(was.Spec, field), fieldText(is.Spec, field)))
 		}
 	}
@@ -148,10 +152,15 @@ func describeChanges(before, after apitype.Model) (lines []string) {
 	}
 	for _, path := range is.Changed {
 		if filepath.IsAbs(path) && is.Number != was.Number {
-			lines = append(lines, "  "+format.Printable(path)+": its earlier content")
+			lines = append(lines, "  "+format.Printable(path)+": "+content)
 		}
 	}
 	return lines
+}
+
+// changedVariables returns the user's entries of env that other lacks.
+func changedVariables(env, other []string) []string {
+	return slices.DeleteFunc(engine.WithRaisedContext(env, 0), func(entry string) bool { return slices.Contains(other, entry) })
 }
 
 // fieldText formats the value of a spec's field, which is named by its JSON key.

@@ -82,9 +82,15 @@ func (a *app) setModel(ctx context.Context, api *client.Client, c *cobra.Command
 	if err != nil {
 		return err
 	}
+	if editContext(before, &update) { // That option is then no leftover of an earlier change.
+		given.Command = append(slices.Clip(given.Command), kindOf(before).ContextOption)
+	}
 	notes := aliasMoves(ctx, api, before.ID, given.Aliases)
 	m, err := api.UpdateModel(ctx, before.ID, update)
 	a.endHold()
+	if err == nil {
+		m, err = raiseSavedContext(ctx, api, m, given.ContextLength)
+	}
 	if err != nil {
 		return err
 	}
@@ -96,7 +102,8 @@ func (a *app) setModel(ctx context.Context, api *client.Client, c *cobra.Command
 		a.adviseOnEngine(a.Err, host, *m.Spec)
 	}
 	a.PrintErrf("%s%s", notes, carryOverNote(before, m, given.Command, update.Fields))
-	return a.reportModel(ctx, api, m, flags.wait, changeLines(before, m, changeHeadline(before, m))...)
+	lines := slices.Concat([]string{changeHeadline(before, m)}, describeChanges(before, m, "its new content"), contextLines(before, m, given.ContextLength))
+	return a.reportModel(ctx, api, m, flags.wait, changeLines(before, m, lines...)...)
 }
 
 // engineFlags stands in --unset for the flags that withoutEngineFlags has removed. No flag can have this name.

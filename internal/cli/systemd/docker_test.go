@@ -90,7 +90,7 @@ func (m *vm) testSharedGPU() {
 		gpupool models import swap.yaml
 		printf '#!/bin/bash\nmodel=/models/$1\nsudo docker run -it --net=host --gpus all %s own sh -c "cd /tmp && vllm serve $model"\n' "$mounts" >serve.sh
 		gpupool models add d -- bash ./serve.sh d
-		gpupool models add native -e STANDIN_EVENTS=/opt/gpu/events -- /opt/mock/vllm serve /opt/models/native --port '$PORT'`, "beside any one of a, b, c, d.")
+		gpupool models add native -e STANDIN_EVENTS=/opt/gpu/events -- /opt/mock/vllm serve /opt/models/native --port '$PORT'`, "beside each of a, b, c, d.")
 	m.expect("root", dockerHelpers+`for i in $(seq 10); do ask a b c d native; done
 		echo 50 requests: $(count start) starts, $(count oom) out of memory, $(ours | wc -l) containers, $(count wake) wakes
 		echo cordons: $(gpupool gpus | grep -c cordoned); gpupool models; sort -u /opt/gpu/hook

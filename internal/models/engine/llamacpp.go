@@ -30,7 +30,7 @@ func llamaCPP() Kind {
 		SharedContext:        true,
 		QuickStart:           true,
 		TensorParallelOption: "--gpus",
-		ContextOption:        "-c",
+		ContextOption:        "--ctx-size",
 		SplitsLayers:         true,
 		Dialect:              Dialect{OwnedBy: "llamacpp", UnnumberedEvents: true, RerankV1Only: true, StreamsTimings: true},
 		// With sliding-window attention, llama.cpp caches one window per slot, plus one batch of tokens.

@@ -131,8 +131,12 @@ func (j *Job) check(chosen modelfile.Selection) (engine.Kind, error) {
 	// A larger model may still run on llama.cpp (GGUF), which offloads layers to host memory, or with flags that quantise
 	// or offload weights, which make the estimate unreliable.
 	if err == nil && capacityMiB > 0 && chosen.LoadedMiB > capacityMiB && !kind.GGUF && !j.options(kind).EstimateUnreliable {
-		err = fmt.Errorf("model %s can never fit: its weights take %.1f GiB, and the GPUs of a host have at most %.1f GiB together: use a quantised version",
-			j.Spec.Name, float64(chosen.LoadedMiB)/1024, float64(capacityMiB)/1024)
+		advice := "use a quantised version, or a GGUF, which can run partly on the CPU"
+		if kind.FP8 && !j.Spec.FP8 && chosen.LoadedMiB/2 < capacityMiB*3/4 { // The rest is for the KV cache and the engine.
+			advice = "give --fp8 if they have 16 bits, or " + advice
+		}
+		err = fmt.Errorf("model %s can never fit: its weights take %.1f GiB, and the GPUs of a host have at most %.1f GiB together: %s",
+			j.Spec.Name, float64(chosen.LoadedMiB)/1024, float64(capacityMiB)/1024, advice)
 	}
 	return kind, err
 }

@@ -81,7 +81,9 @@ func (s *modelAPI) visibleModels(ctx context.Context) []apitype.Model {
 	})
 	for i := range all {
 		model := &all[i]
-		model.ContextLength = cmp.Or(model.Spec.ContextLength, m.Gateway.ContextLength(model.ID), model.ContextLength)
+		if accepted := m.Gateway.ContextLength(model.ID); accepted > 0 {
+			model.ContextLength = min(accepted, cmp.Or(model.Spec.ContextLength, accepted))
+		}
 		if !c.seesAllTenants() || !c.Role.AtLeast(asOperator) {
 			model.Spec, model.Revision, model.Problem = nil, nil, ""
 			// A failure quotes the engine's output, which may hold other tenants' prompts.

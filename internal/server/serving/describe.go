@@ -36,6 +36,7 @@ type resolvedModel struct {
 	options       engine.Options
 	learnedMemory endpoint.LearnedMemory
 	largestDevice device        // the largest GPU or slice that its workers can get
+	hostGPUs      int           // of a single server; 0 in a cluster, which may get larger hosts
 	spread        sizing.Spread // zero unless its engine splits layers
 
 	files        fileMetadata
@@ -170,7 +171,7 @@ func (rs *resolver) loadFileMetadata(rm, base *resolvedModel) {
 func (rs *resolver) sizeForPool(rm resolvedModel, base *resolvedModel, lora engine.LoRA) *resolvedModel {
 	if base != nil { // An adapter has no engines of its own to size.
 		rm.Class = base.Class
-		rm.ListedKind, rm.ListedContext = base.ListedKind, cmp.Or(rm.ContextLength, base.ListedContext)
+		rm.ListedKind, rm.ListedContext = base.ListedKind, shorterContext(rm.stored.ContextLength, base.ListedContext)
 		rs.resolveFallback(&rm, base)
 		rm.Finalize()
 		return &rm
@@ -189,6 +190,9 @@ func (rs *resolver) sizeForPool(rm resolvedModel, base *resolvedModel, lora engi
 	if !rs.spread(&rm) {
 		rm.chooseGPUs(rs.devices(rm.Class))
 		rs.askForLargerGPU(&rm)
+	}
+	if !rs.Remote {
+		rm.hostGPUs = len(rs.Loop.LargestHost(rs.Loop.PoolOrFirst(rm.Class.Pool), nil).GPUs)
 	}
 	rm.Hosts = rs.pool.hostsFor(rm.Class)
 	if rm.stored.FromConfig && rm.Unproven && rm.Previous == nil && rm.StaysAwake() {
@@ -234,7 +238,7 @@ func (o *Options) engineEnv(def catalog.Model) []string {
 func (rm *resolvedModel) contextTokens() int {
 	// These engines fit the context to their KV cache, whose size is known only if a flag sets it (llama.cpp's -c).
 	if rm.kind.SharedContext && !rm.options.FullContext || rm.options.AutoContext {
-		return rm.options.KVTokens
+		return cmp.Or(rm.kind.FixedContext(rm.options), rm.options.KVTokens)
 	}
 	return cmp.Or(max(rm.options.ContextTokens, 0), rm.files.ContextTokens)
 }

@@ -108,6 +108,10 @@ func (rs *resolver) checkFit(rm *resolvedModel) error {
 			rm.Name, rm.files.Heads, o.TensorParallel)
 	}
 
+	if err := rm.checkRaisedContext(); err != nil {
+		return err
+	}
+
 	dev := rm.largestDevice
 	// Reject only if the estimate is certain. It is not for llama.cpp, which offloads what does not fit to host memory,
 	// nor with flags such as --quantization, which shrink a model.
@@ -133,17 +137,19 @@ func (rm *resolvedModel) explainTooLarge(dev device, haveMiB int64, limitText st
 		return ""
 	}
 
-	advice := "split it over more GPUs (" + cmp.Or(rm.kind.TensorParallelOption, "--gpus") + ") or use a quantised version"
+	advice := rm.adviseOnFit(dev)
 	switch {
 	case neededMiB <= dev.sliceMiB: // Only the engine's memory flag is too low.
 		advice = "raise that flag or leave it out"
 	case neededMiB <= dev.totalMiB: // It would fit a whole GPU.
 		advice = "leave out --gpus, or give a larger size"
-	case weights+cost.AsleepOverheadMiB+cost.WorkspaceMiB < haveMiB && rm.kind.ContextOption != "": // It would fit with less KV cache.
-		advice = "shorten its context (" + rm.kind.ContextOption + ") or " + advice
 	}
-	return fmt.Sprintf("each GPU needs %s of weights + %s of KV cache for %d tokens + %s for CUDA = %s, and %s: %s",
-		gib(weights), gib(kv), m.ContextTokens, gib(cost.CUDAContextMiB), gib(neededMiB), limitText, advice)
+	cache := ""
+	if kv > 0 {
+		cache = fmt.Sprintf(" + %s of KV cache for %d tokens", gib(kv), m.ContextTokens)
+	}
+	return fmt.Sprintf("each GPU needs %s of weights%s + %s for CUDA = %s, and %s: %s",
+		gib(weights), cache, gib(cost.CUDAContextMiB), gib(neededMiB), limitText, advice)
 }
 
 // fit reports how much memory a model needs, and which models can be awake on the same GPU.
@@ -164,9 +170,6 @@ func (s *Serving) fit(rm *resolvedModel, all []*resolvedModel) *apitype.ModelFit
 	if rm.Unprepared {
 		fit.Summary = "Its command and size follow from its files, which are prepared in the background: gpupool models load waits for that."
 		return fit
-	}
-	if rm.Source != "" {
-		defer func() { fit.Summary += " Its command is: " + strings.Join(rm.Command, " ") }()
 	}
 	defer func() {
 		fit.Summary = strings.Join(append([]string{fit.Summary}, s.endpoint.DescribeSleep(rm.Name)...), " ")
@@ -214,6 +217,9 @@ func (s *Serving) fit(rm *resolvedModel, all []*resolvedModel) *apitype.ModelFit
 		fit.Summary += fmt.Sprintf(" Asleep it keeps %s there and takes %s of host memory.", gib(fit.AsleepMiB), gib(size.HostMiB))
 	}
 	rm.addColocation(fit, dev, all)
+	together := describeTogether(fit, dev, all) + describeRestarts(fit, all, s.endpoint.Ledgers())
+	fit.Summary += together
+	fit.Brief += together
 
 	// KV.Unknown names the part of the model's configuration for which the cache size cannot be computed.
 	if why := rm.files.KV.Unknown; why != "" && rm.learnedMemory.MinKVMiB == 0 {
@@ -284,8 +290,7 @@ func (rm *resolvedModel) warnings(dev device, size cost.Footprint) (all []string
 		if o.AutoContext {
 			cut = fmt.Sprintf("its engine may cut its context below the %d tokens that it supports", full)
 		}
-		all = append(all, fmt.Sprintf("%s, for lack of GPU memory. For more, run gpupool models set with --fp8 (quantised weights), "+
-			"with --gpus, or with -- %s TOKENS, which may leave no room for sleeping models", cut, rm.kind.ContextOption))
+		all = append(all, fmt.Sprintf("%s, for lack of GPU memory. For more, %s", cut, rm.adviseOnContext(dev)))
 	}
 	if rm.options.KVMiB > 0 && m.UserKVMiB < rm.sizing().LeastKVMiB() {
 		all = append(all, fmt.Sprintf("it will not start: its command gives it %s of KV cache, and one request of %d tokens needs %s",

@@ -21,5 +21,12 @@ func (rm *resolvedModel) describeKind() {
 	rm.ListedKind = cmp.Or(rm.ListedKind, rm.kind.GuessModelKind(rm.Command, rm.Env, rm.files.Info))
 
 	// An engine that fits its context to its memory gets at least what it is sized for.
-	rm.ListedContext = cmp.Or(rm.stored.ContextLength, rm.learnedMemory.ContextTokens, rm.ContextLength, rm.Memory.ContextTokens)
+	accepted := cmp.Or(rm.learnedMemory.ContextTokens, rm.contextTokens(), rm.Memory.ContextTokens)
+	rm.ListedContext = shorterContext(rm.stored.ContextLength, accepted)
+	if rm.Previous != nil { // Its engine may still be the one that answers.
+		rm.ListedContext = shorterContext(rm.ListedContext, rm.Previous.ListedContext)
+	}
 }
+
+// shorterContext returns the lesser of two context lengths, of which 0 is unknown.
+func shorterContext(a, b int) int { return cmp.Or(min(a, b), a, b) }

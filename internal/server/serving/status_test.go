@@ -72,7 +72,7 @@ func TestFitExplainsMemory(t *testing.T) {
 		want []string
 	}{
 		{qwen(), []string{"That is on a crowded GPU", "Asleep it keeps 1.8 GiB", "3 models of this size"}},
-		{cut, []string{"context is cut to 9216 of the 32768 tokens", "-- --max-model-len TOKENS"}},
+		{cut, []string{"context is cut to 9216 of the 32768 tokens", "--context-length 32768"}},
 		{half, []string{"a slice of 39.5 GiB"}},
 		{qwen("--gpu-memory-utilization", "0.1"), []string{"its memory flag (0.1) allows 8.0 GiB"}},
 		{qwen("--gpu-memory-utilization", "0.9"), []string{"leaves room for 3 sleeping models"}},
