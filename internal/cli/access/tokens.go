@@ -164,9 +164,6 @@ func (a *app) makeToken(ctx context.Context, api *client.Client, s apitype.Token
 	if err != nil {
 		return err
 	}
-	if s.Role == "inference" && s.ExpiresIn == "" && t.Expires != nil && !a.Structured() {
-		defer a.PrintErrln("note: a chat front end stops working when its key expires; give --expires never for one that stays")
-	}
 	return a.showToken(t)
 }
 
@@ -202,13 +199,15 @@ func (a *app) showToken(t apitype.NewToken) error {
 	return a.Print(t, func(w io.Writer, _ bool) {
 		fmt.Fprintln(w, t.Token)
 		variable := "GPUPOOL_TOKEN"
+		alternative := ""
 		if t.Role == "inference" {
 			variable = "OPENAI_API_KEY"
+			alternative = "; for a chat front end that must keep working, an admin can create one with --expires never"
 		}
 		a.PrintErrf("%s, which expires %s; it is shown only once. Use it with: export %s=…\n",
 			describeToken(t.TokenInfo), expiryText(t.TokenInfo), variable)
 		if t.Expires != nil {
-			a.PrintErrf("rotate it before then: gpupool tokens rotate %s\n", t.ID)
+			a.PrintErrf("rotate it before then: gpupool tokens rotate %s%s\n", t.ID, alternative)
 		}
 		if t.OldUntil != nil {
 			a.PrintErrf("the old value is valid until %s\n", t.OldUntil.Format(time.RFC3339))

@@ -53,7 +53,7 @@ func TestShowAfterAFailedChange(t *testing.T) {
 	m.State, m.Reason, m.History[0].Serving = "cold", "no GPU", true
 	m.Revision = &apitype.ModelRevision{State: "failed", Failure: "exit 2"}
 	var out strings.Builder
-	showModel(&out, m, false)
+	showModel(&out, m, nil)
 	unittest.Contains(t, "revision", out.String(), "2 (failed), shown below; engines get revision 1 (proven)")
 	busy := apitype.Model{State: "awake", Copies: []apitype.ModelCopy{{Resident: true}, {}, {Resident: true}}}
 	unittest.Equal(t, "a resident model", reasonOf(busy), "resident: 2 replicas have their own GPUs")
