@@ -64,6 +64,22 @@ func describeJoiningModels(t *Task, quiet string) string {
 	return shares + "; if their engines hold the memory that it needs, they restart once they are idle " + quiet
 }
 
+// whyAwaitsModels explains the wait of an owner's job for which a worker could shrink. Otherwise it returns the zero Reason.
+func (pl *placer) whyAwaitsModels(t *Task) work.Reason {
+	if !t.subQueueKey.MayJoinModels || t.pool.Floor == nil {
+		return work.Reason{}
+	}
+	for _, l := range pl.modelWorkers(t.pool) {
+		if !pl.mayResizeWorker(l.task) {
+			continue
+		}
+		if _, ok := pl.shrunkFor(t, l.task); ok {
+			return work.WaitGPUs.Reasonf("needs %s, and starts beside the models as soon as they have that much memory to spare", t.request())
+		}
+	}
+	return work.Reason{}
+}
+
 // restOf returns what the tasks on a GPU, apart from a worker, would leave of it beside one more share.
 // Placement admits a share by the larger of its compute and its memory, so that is what each takes.
 func (en *env) restOf(g *placement.GPU, worker *Task, more work.Share) work.Slice {
@@ -157,13 +173,9 @@ func (pl *placer) nextWorkerSize(ev ResizeWorker) (work.Slice, work.Reason) {
 		return all, work.Resized.Reasonf("a job has left its GPU")
 	}
 	for _, t := range pl.queuedOwnersJobs(worker.pool) {
-		share, ok := pl.shareOn(g.Number, t.request())
-		rest := pl.restOf(g, worker, share)
-		if !ok || rest.Milli <= 0 || rest.Milli >= held.Milli {
-			continue
-		}
+		rest, ok := pl.shrunkFor(t, worker)
 		lostMiB := pl.cluster.Geometry(g.Number).Model.MemoryMiB * int64(held.Milli-rest.Milli) / 1000
-		if lostMiB <= pl.spareMiBFor(t, g.Number, ev.Spare) && pl.startsBeside(t, worker, rest) {
+		if ok && lostMiB <= pl.spareMiBFor(t, g.Number, ev.Spare) {
 			return rest, work.Resized.Reasonf("task %d runs beside the models", t.ID)
 		}
 	}
@@ -197,6 +209,14 @@ func (pl *placer) spareMiBFor(t *Task, g int, spare work.SpareMemory) int64 {
 		return spare.MiB
 	}
 	return max(spare.MiB, spare.IdleMiB)
+}
+
+// shrunkFor returns what a worker would keep beside a queued task, and whether that would then start.
+func (pl *placer) shrunkFor(t, worker *Task) (work.Slice, bool) {
+	held, _ := worker.onlySlice()
+	share, ok := pl.shareOn(held.GPU, t.request())
+	rest := pl.restOf(pl.gpuAt(held.GPU), worker, share)
+	return rest, ok && 0 < rest.Milli && rest.Milli < held.Milli && pl.startsBeside(t, worker, rest)
 }
 
 // startsBeside reports whether a queued task would start if a worker kept only rest.

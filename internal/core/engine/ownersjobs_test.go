@@ -85,3 +85,9 @@ func TestOwnersJobsKeepTheInvariants(t *testing.T) {
 		}
 	}
 }
+
+func TestOwnersJobIsToldWhatItWaitsFor(t *testing.T) {
+	l := newFloorLab(t, 1, work.Floor{GPUs: 1, Needed: 1})
+	l.worker()
+	l.says(l.e.StateReason(l.smallJob("a", true)).Msg, "starts beside the models")
+}

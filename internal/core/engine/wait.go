@@ -49,6 +49,9 @@ func (ex *explainer) whyWaiting(t *Task) cause {
 		return cause{reason, byLimit}
 	}
 
+	if reason = ex.placer.whyAwaitsModels(t); reason.Code != "" {
+		return cause{reason, byRunningTasks}
+	}
 	causes := ex.claimsInTheWay(t)
 	if len(causes) == 0 || t.GathersGPUs() {
 		causes = slices.Insert(causes, 0, ex.whyNoRoom(t))
@@ -126,7 +129,7 @@ func (ex *explainer) whyLatencyReserve(t *Task) work.Reason {
 // whyModelLimitOrHostReserve explains why a task waits if it is blocked only by a per-model quota limit, or by the CPU
 // and memory that are set aside for GPU tasks. Otherwise it returns the zero Reason.
 func (ex *explainer) whyModelLimitOrHostReserve(t *Task, q placement.Query) work.Reason {
-	unrestricted := placement.Query{Pool: q.Pool, Tenant: q.Tenant, Request: q.Request}
+	unrestricted := placement.Query{Pool: q.Pool, Tenant: q.Tenant, Party: q.Party, Request: q.Request}
 	restricted := q.HostReserve != nil || len(q.BlockedModels) > 0
 	if !restricted || ex.cluster.Find(q) != nil || ex.cluster.Find(unrestricted) == nil {
 		return work.Reason{}
