@@ -171,6 +171,9 @@ func (s *Serving) fit(rm *resolvedModel, all []*resolvedModel) *apitype.ModelFit
 		fit.Summary = "Its command and size follow from its files, which are prepared in the background: gpupool models load waits for that."
 		return fit
 	}
+	if rm.Source != "" && rm.SourcePath == "" { // Otherwise the spec that is shown has the whole command.
+		defer func() { fit.Summary += " Its command is: " + strings.Join(rm.Command, " ") }()
+	}
 	defer func() {
 		fit.Summary = strings.Join(append([]string{fit.Summary}, s.endpoint.DescribeSleep(rm.Name)...), " ")
 	}()
