@@ -94,6 +94,13 @@ type gpuGroup struct {
 	free        map[int]int    // free capacity in thousandths of a GPU, by GPU model index
 	booking     *booking.Entry // nil for unbooked GPUs
 	reservation *Reservation   // nil for unreserved GPUs, and once its task has started
+	parked      bool           // parked tasks have lent them, and nothing predicts when those end
+}
+
+// isKeptFrom reports whether parked tasks keep the group's GPUs from t.
+func (g gpuGroup) isKeptFrom(t *Task) bool {
+	isReservedForIt := g.reservation != nil && g.reservation.Task == t.ID
+	return g.parked && !isReservedForIt && !t.IsParked() && !t.mayBorrowParked()
 }
 
 // gpuRelease is GPUs of one model that become free.
@@ -200,12 +207,20 @@ func (es *estimator) gpuGroups(p *pool) (all []gpuGroup, groupOf map[int]int) {
 		}
 		all = append(all, gpuGroup{free: map[int]int{}, booking: b})
 	}
+	lentPartOf := map[int]int{} // maps a group to the new group for its parked tasks' GPUs
+	for _, n := range slices.Sorted(maps.Keys(es.leases.parkedTasksByGPU)) {
+		if lentPartOf[groupOf[n]] == 0 {
+			lentPartOf[groupOf[n]] = len(all)
+			all = append(all, gpuGroup{free: map[int]int{}, booking: all[groupOf[n]].booking, parked: true})
+		}
+		groupOf[n] = lentPartOf[groupOf[n]]
+	}
 	for _, r := range p.Reservations {
 		split := map[int]int{} // maps a group to the new group for its reserved GPUs
 		for _, n := range slices.Compact(slices.Sorted(slices.Values(gpusOf(r.Parts)))) {
 			if split[groupOf[n]] == 0 {
 				split[groupOf[n]] = len(all)
-				all = append(all, gpuGroup{map[int]int{}, all[groupOf[n]].booking, r})
+				all = append(all, gpuGroup{map[int]int{}, all[groupOf[n]].booking, r, all[groupOf[n]].parked})
 			}
 			groupOf[n] = split[groupOf[n]]
 		}
@@ -375,6 +390,9 @@ func (sim *simulation) tryStart(task *queuedTask, at work.Time, atLimit bool) bo
 		return false
 	}
 	mayUseGroup := func(i int) bool {
+		if sim.groups[i].isKeptFrom(task.task) {
+			return false
+		}
 		// Without a booking there is no latest start, so the first test passes and the nil booking is not read.
 		bookingAllows := at <= task.latestStartBeforeBooking[i] || at >= sim.groups[i].booking.To
 		return bookingAllows && (sim.groups[i].reservation == nil || at <= task.latestBackfillStart[i])

@@ -86,3 +86,12 @@ func TestGPUThatAPlainJobCannotHaveIsKept(t *testing.T) {
 		}
 	}
 }
+
+func TestExpectedStartDoesNotCountOnAParkedTasksGPU(t *testing.T) {
+	l := newFloorLab(t, 2, work.Floor{})
+	l.step(Book{"b", "p", 1, l.now.Add(3 * time.Hour), time.Hour, "b"})
+	l.step(Park{l.job(1, work.Spec{Elastic: work.Elastic{OnIdle: work.IdlePark}}).ID, "a"})
+	if x, _ := l.e.Explain(l.job(1, work.Spec{}).ID); x.Start.Likely != l.now.Add(4*time.Hour) {
+		t.Errorf("it is expected in %s, want the booking's end in 4h", x.Start.Likely.Sub(l.now))
+	}
+}
