@@ -10,8 +10,10 @@ import (
 	"testing"
 
 	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/core/gpu"
 	"github.com/gpupool/gpupool/internal/models/hub/hubtest"
 	"github.com/gpupool/gpupool/internal/models/modelfile/modelfiletest"
+	"github.com/gpupool/gpupool/internal/site/driver"
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 )
 
@@ -111,6 +113,7 @@ func TestAdminActs(t *testing.T) {
 	b.checkLooks("cordoned")
 	b.click("[data-key=uncordon-1]")
 	b.accepts()
+	checkPrecaution(b, p)
 
 	b.visit("/models")
 	b.click("[data-key=addmodel]")
@@ -185,4 +188,18 @@ func checkUsageDownload(b *tab) {
 	if got := js[string](b, "saved.text()"); got != "name\r\n\"'=1+\"\"1\"\"\"\r\n" {
 		b.t.Errorf("a formula is saved as %q", got)
 	}
+}
+
+// checkPrecaution overrules a cordon that another GPU's fault caused.
+func checkPrecaution(b *tab, p *pool) {
+	g, err := p.client(p.token).GPU(b.t.Context(), "1")
+	ok(b.t, err)
+	p.gpus.SetVerdict(driver.Verdict{
+		GPUID: g.ID, Action: gpu.VerdictCordon, Reason: "GPU 0: XID 79", Remedy: "reboot the machine", HostFaults: "a", Precaution: true,
+	})
+	b.sees("XID 79")
+	b.click("[data-key=uncordon-1]")
+	b.sees("This overrules a precaution")
+	b.screenshot("precaution")
+	b.accepts()
 }

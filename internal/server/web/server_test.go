@@ -59,6 +59,7 @@ type pool struct {
 	url   string
 	token string // the admin token
 	admin *client.Client
+	gpus  *fake.Driver
 }
 
 // processes run on this machine, without containers.
@@ -93,6 +94,7 @@ func serve(t testing.TB, shape, settings string) *pool {
 	ok(t, err)
 	gpus, err := fake.New(hosts, gpu.Builtin(), fake.Options{Load: fake.LoadFile(filepath.Join(p.data, "fake-load"), func(err error) { t.Error(err) })})
 	ok(t, err)
+	p.gpus = gpus
 	runs, err := process.New(filepath.Join(p.data, "run"), process.Options{ShimCommand: []string{os.Args[0], shimCommand}, Log: log})
 	ok(t, err)
 	ready := make(chan string, 1)
