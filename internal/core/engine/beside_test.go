@@ -27,6 +27,10 @@ func TestOnlyModelsRunBesideOtherPrograms(t *testing.T) {
 	job := l.job(2, work.Spec{})
 	l.expect(work.Queued, job, l.workerWith(request))
 	l.says(l.e.StateReason(job).Msg, "ann runs ffmpeg: stop it")
+
+	worker := l.e.leasesOnGPU(1)[0].task
+	l.step(SetGPUVerdict{GPU: 1, Action: gpu.VerdictDrain, By: "admin"})
+	l.expect(work.StateRunning, worker) // The endpoint ends it after its streams.
 }
 
 func TestWorkerGetsUnlikeGPUsInItsOrder(t *testing.T) {
@@ -39,7 +43,7 @@ func TestWorkerGetsUnlikeGPUsInItsOrder(t *testing.T) {
 	got := l.workerWith(work.Request{GPUs: 2, Indexes: []int{2, 0}}).lease.Parts[0].Slices
 	l.says(fmt.Sprint(got[0].GPU, got[1].GPU), "2 0")
 	l.expect(work.Queued, l.workerWith(work.Request{GPUs: 1, Indexes: []int{0}}))
-	if wider := l.workerWith(work.Request{GPUs: 3, Indexes: []int{0, 1, 2}}); !l.e.GPUsInSight(wider.ID) {
+	if wider := l.workerWith(work.Request{GPUs: 3, Indexes: []int{0, 1, 2}}); l.e.JobsInTheWay(wider.ID).Blocked {
 		t.Error("its requests would be refused, although only a worker is in its way")
 	}
 }

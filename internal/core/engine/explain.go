@@ -289,11 +289,20 @@ func (ex *explainer) describeBorrowing(t *Task) string {
 		return fmt.Sprintf("its GPU is borrowed from pool %s: it is preempted when that pool needs it",
 			ex.hostAt(l.Parts[0].Host).Pool)
 	}
-	booked := ex.describeBooking(l)
-	if booked == "" && ex.placer.usesOthersGuarantee(t, 0) {
-		return "its GPU is borrowed from another tenant's guaranteed quota: it may be preempted when that tenant needs it"
+	warning := ex.describeBooking(l)
+	const forTenant = "its GPU is borrowed from another tenant's guaranteed quota: it may be preempted when that tenant needs it"
+	const forModels = "if the models lose a GPU"
+	yieldsToModels := t.Loan != "" && t.yieldsToSuccessor() && ex.pools.hasFloor(t.pool) && ex.placer.quota.Headroom(t.Tenant()) < 0
+	if warning == "" && ex.placer.usesOthersGuarantee(t, 0) {
+		warning = forTenant
 	}
-	return booked
+	switch {
+	case !yieldsToModels:
+		return warning
+	case warning != "":
+		return warning + ", or " + forModels
+	}
+	return "it runs above its tenant's guaranteed quota: it may be preempted " + forModels
 }
 
 // borrowsParked reports whether a parked task can take one of t's GPUs back.

@@ -62,9 +62,16 @@ func (l floorLab) says(got, want string) {
 	}
 }
 
+func reclaimedWorkers(e *Engine, idle []work.TaskID) (all []work.TaskID) {
+	for _, r := range e.Reclaim("p", idle) {
+		all = append(all, r.Workers...)
+	}
+	return all
+}
+
 func (l floorLab) reclaims(idle []work.TaskID, want ...work.TaskID) {
 	l.t.Helper()
-	if _, got := l.e.Reclaim("p", idle); !slices.Equal(got, want) {
+	if got := reclaimedWorkers(l.e, idle); !slices.Equal(got, want) {
 		l.t.Fatalf("workers %v are reclaimed, want %v", got, want)
 	}
 }
@@ -266,12 +273,11 @@ func TestFloorAmongNeighbours(t *testing.T) {
 			}
 			var idle []work.TaskID
 			for _, task := range n.e.Tasks() {
-				if n.e.StateReason(task); task.Spec.IsModelWorker() && n.e.GPUsInSight(task.ID) {
+				if n.e.StateReason(task); task.Spec.IsModelWorker() && !n.e.JobsInTheWay(task.ID).Blocked {
 					idle = append(idle, task.ID)
 				}
 			}
-			_, workers := n.e.Reclaim("p", idle)
-			for _, id := range workers {
+			for _, id := range reclaimedWorkers(n.e, idle) {
 				n.try(func() { n.step(Cancel{Task: id}) })
 			}
 			n.pass(n.now.Add(n.minutes(3)))
@@ -334,6 +340,7 @@ func TestSuccessorOfADrainedWorkerGetsTheNextGPU(t *testing.T) {
 		}
 		next := l.job(1, work.Spec{Tenant: "b"})
 		l.step(SetGPUVerdict{gpusOf(old.lease.heldParts())[0], gpu.VerdictDrain, "a fan", "ann"})
+		l.changeFloor(func(f *work.Floor) { f.ReplacedWorkers = []work.TaskID{old.ID} })
 		successor := l.worker()
 		l.step(Cancel{Task: job.ID})
 		l.expect(work.StateRunning, old, successor)

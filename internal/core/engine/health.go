@@ -183,7 +183,8 @@ func (hw *hardware) reconcileGPU(n int) {
 // movesItsModels reports whether a lease may stay on the draining GPU n. If the GPU is healthy, the model endpoint
 // moves a worker's models first, and then ends the worker.
 func (hw *hardware) movesItsModels(l *Lease, n int) bool {
-	isHealthy := hw.inventory.Health(n).DriverVerdict == nil || hw.inventory.ForeignMiB(n) > 0 // Another program is no fault.
+	verdict := hw.inventory.Health(n).DriverVerdict
+	isHealthy := verdict == nil || verdict.Action == gpu.VerdictCordon // A cordon, as for another program, lets its tasks run on.
 	return l.task.IsModelWorker() && l.task.State == work.StateRunning && isHealthy
 }
 

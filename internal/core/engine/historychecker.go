@@ -248,7 +248,7 @@ func (h *HistoryChecker) checkPreemptor(f ReservationSet) error {
 	if r := t.Reservation(); r != nil && r.preempts() {
 		return fmt.Errorf("task %d preempts %v %v while its earlier victims are leaving", t.ID, f.ReclaimVictims, f.OtherVictims)
 	}
-	if e.pools.quotaVictims(f) > 0 && !e.preemption.mayClaimQuota(t) {
+	if e.pools.quotaVictims(f) > 0 && !e.preemption.mayClaimQuota(t) && !e.pools.regainsFloor(t) {
 		return fmt.Errorf("task %d preempts by quota, but its tenant already has its guaranteed quota", t.ID)
 	}
 	return nil

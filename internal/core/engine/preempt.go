@@ -66,6 +66,9 @@ func (pe *preemption) preemptFor(t *Task) bool {
 	if !ok && search.withinGuarantee {
 		plan, ok = search.reclaimAsLastResort()
 	}
+	if ok && search.awaitsMoves(plan) {
+		return search.scheduleRetry(true /* capacityBeingFreed */)
+	}
 	return search.executePlan(plan, ok)
 }
 
@@ -194,6 +197,9 @@ func (pr *preemptor) reasonFor(victim recall.Victim) work.Reason {
 	case victim.Action == work.MovePreempt && pr.preemptsUnconditionally(victimTask):
 		return work.Preempted.Reasonf("preempted by %s, which has a higher priority; it is requeued and keeps its queue position",
 			preemptorName)
+
+	case victim.Action == work.MovePreempt && pr.regainsFloor && !pr.withinGuarantee:
+		return work.Preempted.Reasonf("preempted by the models, which lost a GPU to a fault or a drain; it is requeued and keeps its queue position")
 
 	// An idle victim is parked.
 	case victim.Action == work.MovePark && victimTask.IsIdle() && pr.woken:

@@ -48,6 +48,51 @@ type Floor struct {
 	PinnedGPUs    int      `json:"pinned_gpus,omitempty"` // needed by pinned models, and never given up
 	PinnedWorkers []TaskID `json:"pinned_workers,omitempty"`
 	EmptyWorkers  []TaskID `json:"empty_workers,omitempty"` // have no engines, so they are given up first
+
+	// ReplacedWorkers are drained, cordoned or missing. They have passed their places in the floor on to successors.
+	ReplacedWorkers []TaskID `json:"replaced_workers,omitempty"`
+	// LeavingWorkers will return their GPUs, so they have a place in the floor only if no other worker needs it.
+	LeavingWorkers []TaskID `json:"leaving_workers,omitempty"`
+	// SuccessorGPUs are kept beyond the floor, for a worker that must run before its predecessor can leave.
+	SuccessorGPUs int `json:"successor_gpus,omitempty"`
+	// HadMilli is what the workers held and have not given up. They may preempt borrowers to regain that much of the floor.
+	HadMilli int `json:"had_milli,omitempty"`
+	// MovesEnd says for each task that waits for models to move off its GPUs by when they will have.
+	MovesEnd map[TaskID]Time `json:"moves_end,omitempty"`
+}
+
+// Reclaim is a queued task that would start if model workers left.
+type Reclaim struct {
+	Task    TaskID
+	Workers []TaskID // and the tasks in its way that are ending anyway
+	Spare   bool     // all of those workers are above the floor
+	By      Time     // when a guarantee or a booking preempts them; 0 if none does
+}
+
+// JobsInTheWay is why a queued model worker has no GPUs, as far as other tasks are the cause. It names none of them, so
+// any client may see it.
+type JobsInTheWay struct {
+	Blocked  bool
+	Until    Time // when the worker gets its GPUs; 0 if that is unknown
+	Preempts bool // Until is when a job that is protected now will have been preempted
+
+	// With a guaranteed quota of GuaranteeGPUs, it would get them by GuaranteeBy. Both are 0 if that would be no sooner.
+	GuaranteeGPUs int
+	GuaranteeBy   Time
+}
+
+// EndsBy reports whether no job is in the way, or none will be at some time.
+func (j JobsInTheWay) EndsBy(at Time) bool { return !j.Blocked || j.Until != 0 && j.Until <= at }
+
+// String completes the sentence "It has no GPU, because".
+func (j JobsInTheWay) String() string {
+	switch {
+	case j.Until == 0:
+		return "jobs that cannot be preempted for it are in the way, and their end is unknown"
+	case j.Preempts:
+		return "a job is in the way until " + j.Until.Text() + ", when its minimum run time and grace period end"
+	}
+	return "jobs that cannot be preempted for it are in the way until about " + j.Until.Text()
 }
 
 // SpareMemory is the GPU memory that a model worker could give to a job without ending an engine.

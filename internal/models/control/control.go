@@ -41,7 +41,9 @@ type Controller struct {
 	floors  map[string]*floor // by pool
 	models  map[string]*schedule.Model
 	classOf map[work.TaskID]*class // of the workers that the scheduler knows
-	shareAt work.Time              // when share runs next
+	drained map[work.TaskID]bool   // of those, the ones whose GPUs are cordoned or draining
+	missing []Worker
+	shareAt work.Time // when share runs next
 }
 
 // New returns a controller without models or workers.
@@ -49,7 +51,7 @@ func New(s *schedule.Scheduler, pool Pool) *Controller {
 	return &Controller{
 		Scheduler: s, pool: pool, classes: map[string]*class{}, leaving: map[work.TaskID]bool{},
 		floors: map[string]*floor{}, models: map[string]*schedule.Model{},
-		classOf: map[work.TaskID]*class{},
+		classOf: map[work.TaskID]*class{}, drained: map[work.TaskID]bool{},
 	}
 }
 
@@ -103,6 +105,7 @@ func (c *Controller) apply(ev schedule.Event) {
 			cl := c.class(command.Class)
 			cl.desired, cl.spare, c.stale = command.Workers, command.Spare, true
 		case schedule.ReleaseWorker:
+			c.giveUp(command.Worker)
 			c.setLeaving(command.Worker)
 		}
 		c.out = append(c.out, command)

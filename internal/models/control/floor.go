@@ -41,6 +41,8 @@ type floor struct {
 	regular  []string // the models that it was for
 	lastNeed int      // theirs, in the last minute with requests
 
+	hadMilli int // see work.Floor
+
 	modelUsedAt map[string]work.Time
 	requests    load.Counter
 	callers     map[[2]string]*caller // by tenant and key
@@ -83,6 +85,7 @@ func newFloor(now work.Time) *floor {
 func (f *floor) restore(stored *work.Floor) {
 	if !f.restored && stored != nil {
 		f.usedAt, f.request, f.minutes = max(f.usedAt, stored.UsedAt), stored.Request, slices.Repeat([]float64{restoredMinutes}, stored.GPUs)
+		f.hadMilli = stored.HadMilli
 		for _, name := range stored.Models {
 			f.modelUsedAt[name] = max(f.modelUsedAt[name], stored.UsedAt)
 		}

@@ -39,6 +39,7 @@ type Worker struct {
 	Starting bool // it has its GPUs
 	Running  bool
 	Failed   bool
+	Missing  bool        // it keeps its GPUs, but does not answer, so another must do its work
 	Reason   work.Reason // why it is not running
 
 	// StartFailure is why it was queued again after it had got its GPUs, as a pod is whose image cannot be pulled.
@@ -66,7 +67,8 @@ type class struct {
 	lastFailed     work.TaskID // the newest worker whose failure has led to a backoff
 	forgiven       work.TaskID // the failures of workers up to this one do not count
 
-	starved bool // as the scheduler was last told
+	failing bool              // a worker has failed since the last one that worked
+	jobs    work.JobsInTheWay // as the scheduler was last told
 
 	// Spare workers are submitted one at a time, and only for GPUs that are free.
 	withSpare   int       // the number of workers with the spare one that is starting; 0 if none is
@@ -93,9 +95,15 @@ func (c *Controller) Shortage(name string) Shortage { return c.class(name).Short
 
 func (c *Controller) provisionAll() {
 	c.stale, c.retryAt = false, 0
-	workers := c.pool.Workers()
-	for _, w := range workers { // Its model may have been removed while no server ran. Its class then wants no worker.
-		c.class(w.Class)
+	var workers []Worker
+	c.missing = nil
+	for _, w := range c.pool.Workers() {
+		c.class(w.Class) // Its model may have been removed while no server ran. Its class then wants no worker.
+		if w.Missing {
+			c.missing = append(c.missing, w)
+		} else {
+			workers = append(workers, w)
+		}
 	}
 	for _, name := range slices.Sorted(maps.Keys(c.classes)) {
 		cl := c.classes[name]
@@ -147,6 +155,7 @@ func (c *Controller) provision(name string, cl *class, workers []Worker) {
 		cl.Pending = cl.Pending[:last]
 		missing++
 	}
+	cl.failing = len(failed) > 0 || cmp.Or(cl.Pending...).StartFailure != ""
 
 	switch last := len(failed) - 1; {
 	case missing <= 0 && len(cl.Pending) == 0:

@@ -19,9 +19,10 @@ type Sharing interface {
 	PoolsWithFloor() []string
 	// SetFloor stores a floor, some time later. It is called again until that has happened.
 	SetFloor(pool string, floor *work.Floor)
-	Reclaim(pool string, idle []work.TaskID) (task work.TaskID, workers []work.TaskID)
+	Reclaim(pool string, idle []work.TaskID) []work.Reclaim
 	HasSpareGPUs(pool string, r work.Request) bool
-	GPUsInSight(worker work.TaskID) bool
+	JobsInTheWay(worker work.TaskID) work.JobsInTheWay
+	WasPreempted(worker work.TaskID) bool
 }
 
 const (
@@ -56,6 +57,7 @@ func (c *Controller) share() {
 		if floor != nil {
 			floor.InUse = load.busy
 			floor.Models, floor.Until = f.keptFor(c.now, load)
+			c.describeSuccession(pool, floor)
 		}
 		if !reflect.DeepEqual(floor, stored) {
 			c.Sharing.SetFloor(pool, floor)
@@ -64,17 +66,47 @@ func (c *Controller) share() {
 		if c.resizeWorkers(pool, idle) {
 			continue // No worker is drained for a job that is about to run beside it.
 		}
-		task, workers := c.Sharing.Reclaim(pool, idle)
-		for _, id := range workers {
-			if c.classOf[id] != nil && !c.leaving[id] {
-				c.classOf[id].spareIsSlow = true
-				why := schedule.Reason{Code: schedule.Reclaimed, Detail: "a queued task needs its GPUs, and the floor does not keep them", ForTask: task}
-				c.apply(schedule.DrainWorker{Worker: id, Reason: why})
+		c.giveBack(pool, c.Sharing.Reclaim(pool, idle))
+		for _, name := range slices.Sorted(maps.Keys(c.classes)) {
+			if cl := c.classes[name]; cl.Pool == pool {
+				c.reportJobs(cl)
 			}
 		}
 		if !c.Autoscaled {
 			c.useSpareGPUs(pool)
 		}
+	}
+}
+
+// giveBack empties the workers whose GPUs queued tasks may have, and keeps those that are no longer wanted.
+func (c *Controller) giveBack(pool string, reclaims []work.Reclaim) {
+	var change schedule.WorkersReclaimed
+	unwanted := map[work.TaskID]schedule.Departure{}
+	for _, d := range c.Departures() {
+		if d.ForTask != 0 && c.classOf[d.Worker].Pool == pool {
+			unwanted[d.Worker] = d
+		}
+	}
+	for _, r := range reclaims {
+		why := schedule.Reason{Code: schedule.Reclaimed, Detail: "a queued task needs its GPUs, and the floor does not keep them", ForTask: r.Task}
+		for _, id := range r.Workers {
+			known := unwanted[id]
+			delete(unwanted, id)
+			if c.classOf[id] == nil || c.leaving[id] || known.ForTask == r.Task {
+				continue
+			}
+			c.classOf[id].spareIsSlow = true
+			if r.Spare {
+				change.Wanted = append(change.Wanted, schedule.ReclaimedWorker{Worker: id, Reason: why, By: r.By})
+			} else {
+				c.apply(schedule.DrainWorker{Worker: id, Reason: why})
+			}
+		}
+	}
+	change.Kept = slices.Sorted(maps.Keys(unwanted))
+	if len(change.Wanted)+len(change.Kept) > 0 {
+		c.apply(change)
+		c.shareAt = c.now.Add(time.Millisecond) // The floor must say so.
 	}
 }
 
@@ -84,7 +116,6 @@ func (c *Controller) useSpareGPUs(pool string) {
 	taken := false
 	for _, cl := range slices.SortedFunc(maps.Values(c.classes), widestFirst) {
 		if cl.Pool == pool {
-			c.reportStarved(cl)
 			if !taken {
 				c.submitSpare(cl)
 			}
@@ -137,12 +168,20 @@ func (c *Controller) loadOf(pool string, idle []work.TaskID) (l poolLoad) {
 	return l
 }
 
-func (c *Controller) reportStarved(cl *class) {
-	if starved := len(cl.Pending) > 0 && !c.Sharing.GPUsInSight(cl.Pending[0].ID); starved != cl.starved {
-		cl.starved = starved
-		c.apply(schedule.ClassStarved{Class: cl.Name, Starved: starved})
+// reportJobs tells the scheduler whether jobs keep a class from its next worker.
+func (c *Controller) reportJobs(cl *class) {
+	var jobs work.JobsInTheWay
+	if len(cl.Pending) > 0 {
+		jobs = c.Sharing.JobsInTheWay(cl.Pending[0].ID)
+	}
+	if jobs != cl.jobs {
+		cl.jobs = jobs
+		c.apply(schedule.ClassStarved{Class: cl.Name, Jobs: jobs})
 	}
 }
+
+// JobsInTheWayOf says whether jobs keep a class from its next worker, and until when.
+func (c *Controller) JobsInTheWayOf(class string) work.JobsInTheWay { return c.class(class).jobs }
 
 // submitSpare submits the next of the spare workers that the scheduler wants. It is never queued, so it preempts no task.
 func (c *Controller) submitSpare(cl *class) {
@@ -191,21 +230,31 @@ func (c *Controller) observe(ev schedule.Event) {
 		if m := c.models[ev.Model]; m != nil && !m.Class.Request.NeedsNoGPU() {
 			f := c.floors[m.Class.Pool]
 			f.count(c.now, ev)
-			if cl := c.class(m.Class.Name); cl.starved { // A task may just have ended.
-				c.reportStarved(cl)
+			if cl := c.class(m.Class.Name); cl.jobs.Blocked { // A task may just have ended.
+				c.reportJobs(cl)
 			}
 		}
 	case schedule.WorkerUpdated:
 		if cl := c.class(ev.Class); c.classOf[ev.ID] == nil {
 			c.classOf[ev.ID], cl.withSpare, cl.spareIsSlow = cl, 0, false
 		}
+		if isDrained := ev.Cordoned && !ev.Obsolete; isDrained != c.drained[ev.ID] {
+			c.drained[ev.ID] = isDrained
+			c.Poll()
+		}
 	case schedule.WorkerPreempted:
 		if cl := c.classOf[ev.Worker]; cl != nil && !c.leaving[ev.Worker] {
 			cl.spareIsSlow = true
+			if c.Sharing != nil && c.Sharing.WasPreempted(ev.Worker) {
+				c.giveUp(ev.Worker)
+			}
 		}
+	case schedule.DrainWorker:
+		c.giveUp(ev.Worker)
 	case schedule.UnloadModel:
 		c.Poll()
 	case schedule.WorkerExited:
 		delete(c.classOf, ev.Worker)
+		delete(c.drained, ev.Worker)
 	}
 }

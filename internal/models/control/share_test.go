@@ -24,12 +24,19 @@ type sharedPool struct {
 	coreBusy, spare, inSight bool
 }
 
-func (p *sharedPool) Floor(pool string) (*work.Floor, bool)                      { return p.floors[pool], !p.coreBusy }
-func (p *sharedPool) PoolsWithFloor() []string                                   { return slices.Sorted(maps.Keys(p.floors)) }
-func (p *sharedPool) SetFloor(pool string, f *work.Floor)                        { p.floors[pool] = f }
-func (p *sharedPool) HasSpareGPUs(string, work.Request) bool                     { return p.spare }
-func (p *sharedPool) GPUsInSight(work.TaskID) bool                               { return p.inSight }
-func (p *sharedPool) Reclaim(string, []work.TaskID) (work.TaskID, []work.TaskID) { return 9, p.wanted }
+func (p *sharedPool) Floor(pool string) (*work.Floor, bool)  { return p.floors[pool], !p.coreBusy }
+func (p *sharedPool) PoolsWithFloor() []string               { return slices.Sorted(maps.Keys(p.floors)) }
+func (p *sharedPool) SetFloor(pool string, f *work.Floor)    { p.floors[pool] = f }
+func (p *sharedPool) HasSpareGPUs(string, work.Request) bool { return p.spare }
+func (p *sharedPool) WasPreempted(work.TaskID) bool          { return true }
+
+func (p *sharedPool) JobsInTheWay(work.TaskID) work.JobsInTheWay {
+	return work.JobsInTheWay{Blocked: !p.inSight}
+}
+
+func (p *sharedPool) Reclaim(string, []work.TaskID) []work.Reclaim {
+	return []work.Reclaim{{Task: 9, Workers: p.wanted, Spare: true}}
+}
 
 func newSharedPool(floors map[string]*work.Floor) *sharedPool {
 	p := &sharedPool{now: monday, floors: map[string]*work.Floor{}}

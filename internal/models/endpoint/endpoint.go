@@ -358,7 +358,7 @@ func (e *Endpoint) stepAt(at work.Time, ev schedule.Event) {
 		case schedule.RejectRequest:
 			if t := e.tickets[c.Request]; t != nil {
 				delete(e.tickets, c.Request)
-				if c.Reason.Code == work.CodeQueueFull {
+				if c.Reason.Code == work.CodeQueueFull && !e.Scheduler.JobsInTheWay(t.arrival.Model).Blocked {
 					class := t.Model.Class.String()
 					// Without an engine, the client should retry when the next worker is expected to start.
 					// An existing engine would have capacity long before that.

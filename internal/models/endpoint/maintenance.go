@@ -17,6 +17,9 @@ const (
 	moveGrace = 10 * time.Second
 	// moveTimeout bounds the emptying of a worker, whatever holds it up.
 	moveTimeout = schedule.DefaultStartTimeout
+	// successorPatience is how long a drain waits for a job that is known to make room. It covers a borrower's default
+	// minimum run time.
+	successorPatience = 15 * time.Minute
 	// upgradeDelay leaves the workers alone while a new server learns the load.
 	upgradeDelay = time.Minute
 )
@@ -25,6 +28,7 @@ const (
 type maintenance struct {
 	drainingFor time.Duration
 	stuckFor    time.Duration // of that, since a start was last under way
+	awaitedFor  time.Duration // for which it has waited for a job to make room, which does not count as draining
 	obsoleteAt  time.Time     // when its replacement last began
 	obsolete    bool          // see schedule.WorkerUpdated
 }
@@ -34,7 +38,11 @@ type maintenance struct {
 func (e *Endpoint) advanceDrains() {
 	for id, l := range e.workers { // map order is irrelevant: the iterations are independent
 		if !l.Draining {
-			l.drainingFor, l.stuckFor = 0, 0
+			l.drainingFor, l.stuckFor, l.awaitedFor = 0, 0, 0
+			continue
+		}
+		if e.successorIsDue(l) {
+			l.awaitedFor += watchInterval
 			continue
 		}
 		l.drainingFor += watchInterval
@@ -49,6 +57,13 @@ func (e *Endpoint) advanceDrains() {
 			e.step(schedule.DrainWorker{Worker: id, Reason: schedule.Reason{Code: schedule.Operator, Detail: "its GPU is being drained"}})
 		}
 	}
+}
+
+// successorIsDue reports whether a job will soon leave its GPUs to a draining worker's successor.
+func (e *Endpoint) successorIsDue(l *workerLink) bool {
+	left := successorPatience - l.awaitedFor
+	jobs := e.control.JobsInTheWayOf(l.Class)
+	return left > 0 && jobs.Blocked && jobs.EndsBy(e.now().Add(left))
 }
 
 // isStartingBeside reports whether another worker, or an engine on one, is starting.

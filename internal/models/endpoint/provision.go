@@ -25,18 +25,16 @@ type controlledPool struct{ *Endpoint }
 func (p controlledPool) Workers() (all []control.Worker) {
 	tasks, _ := p.Pool.Tasks()
 	for _, t := range tasks {
-		if l := p.workers[t.ID.TaskID()]; l != nil {
-			if l.isMissing() { // It keeps its GPUs, but another must do its work.
-				continue
-			}
+		l := p.workers[t.ID.TaskID()]
+		if l != nil {
 			t.Class = l.Class // See classify.
 			// A new worker that has never reported has no engines. It counts as starting, so that it does not keep its node
 			// once it is unwanted.
 			t.Running = t.Running && (l.registered || !p.fresh[l.workerID()] || !p.Autoscaled)
 		}
 		all = append(all, control.Worker{
-			StartFailure: t.StartFailure,
-			ID:           t.ID.TaskID(), Class: t.Class, Starting: t.Starting, Running: t.Running, Failed: t.FailedAt != 0, Reason: t.Reason,
+			StartFailure: t.StartFailure, Missing: l != nil && l.isMissing(),
+			ID: t.ID.TaskID(), Class: t.Class, Starting: t.Starting, Running: t.Running, Failed: t.FailedAt != 0, Reason: t.Reason,
 		})
 	}
 	return all

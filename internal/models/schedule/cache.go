@@ -203,7 +203,7 @@ func (s *planner) reserveForOthers(e *engine) (gpuMiB, spareHostMiB int64) {
 	w := e.worker
 	var gpus, hostMiB, coldModels int64
 	for _, x := range s.workers {
-		if x == w || x.schedulable() && x.canRun(e.model) {
+		if x == w || x.exit.phase < reclaimed && x.canRun(e.model) {
 			gpus += int64(len(x.devices))
 		}
 	}
@@ -212,7 +212,7 @@ func (s *planner) reserveForOthers(e *engine) (gpuMiB, spareHostMiB int64) {
 	stride := int64(len(s.sortedModels)/maxSampledModels | 1) // In a large catalogue, each one sampled stands for this many.
 	for i := 0; i < len(s.sortedModels); i += int(stride) {
 		m := s.sortedModels[i]
-		if m == e.model || m.hasEngine(func(x *engine) bool { return x.usable() && x.worker.canRun(m) }) {
+		if m == e.model || m.hasEngine(func(x *engine) bool { return x.usable() && x.worker.canRun(m) && x.worker.exit.phase != reclaimed }) {
 			continue
 		}
 		size := m.Memory.Size(w.DeviceMiB, w.UsableGPUMiB)

@@ -43,8 +43,8 @@ type class struct {
 	slotShortfall       float64 // slots needed by waiting models that will be late or cannot be placed
 	hasUnplaceableModel bool    // a waiting model has no worker that could serve it
 
-	starved             bool      // see ClassStarved
-	nextDisplacementAt  work.Time // backoff after failing to take other classes' GPUs; see displacement
+	jobs                work.JobsInTheWay // see ClassStarved
+	nextDisplacementAt  work.Time         // backoff after failing to take other classes' GPUs; see displacement
 	failedDisplacements int
 	abortedStarts       int // times in a row that a worker was drained before its first request
 }

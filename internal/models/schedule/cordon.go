@@ -13,15 +13,25 @@ func (s *Scheduler) evacuate(w *worker) {
 		return
 	}
 	hasOther := func(c *class) bool {
-		return slices.ContainsFunc(s.workers, func(x *worker) bool { return !x.Cordoned && x.schedulable() && c.ownsOrBorrows(x) })
+		return slices.ContainsFunc(s.workers, func(x *worker) bool { return !x.Cordoned && x.exit.phase < reclaimed && c.ownsOrBorrows(x) })
 	}
 	w.evacuating = hasOther(w.class) || len(w.engines) > 0 || !s.hasQueue(w.class)
+	var lacking []*class
 	for _, e := range w.engines {
 		if m := e.model.current; !hasOther(m.class) {
 			w.evacuating = false
 			if !s.cfg.Autoscaled || m.inUse(s.now) { // An idle model is not worth a new node.
-				m.class.claimSlot(s.now, capacity.Cordon)
+				lacking = append(lacking, m.class)
 			}
+		}
+	}
+	for _, c := range lacking {
+		// A narrow worker would take a part of the successor's place, although its models can run on that too.
+		canHostIt := func(x *class) bool {
+			return c.Milli >= 1000 && x.Milli > c.Milli && slices.Contains(c.fallbackClasses, x.Name)
+		}
+		if !slices.ContainsFunc(lacking, canHostIt) {
+			c.claimSlot(s.now, capacity.Cordon)
 		}
 	}
 	if w.evacuating && len(w.engines) == 0 {

@@ -1,20 +1,5 @@
 package schedule
 
-import (
-	"slices"
-	"time"
-
-	"github.com/gpupool/gpupool/internal/core/work"
-)
-
-// ClassStarved reports whether other tasks hold the GPUs for a class's next worker, with no end in sight.
-type ClassStarved struct {
-	Class   string
-	Starved bool
-}
-
-func (ClassStarved) event() {}
-
 // Demand is what a model needs of its pool.
 type Demand struct {
 	*Model
@@ -42,19 +27,4 @@ func (s *planner) Demands(pool string) (all []Demand) {
 		all = append(all, d)
 	}
 	return all
-}
-
-// refuseStarved rejects the requests that have no GPU in sight, unless their model has a wait timeout.
-func (s *Scheduler) refuseStarved(m *model) {
-	isStarved := len(m.queue) > 0 && m.class.starved && m.QueueTimeout == 0
-	hasNoEngine := m.standby() == nil && len(m.engines) == 0
-	if isStarved && hasNoEngine && !slices.ContainsFunc(s.workers, func(w *worker) bool { return w.canRun(m) }) {
-		why := work.CodeQueueFull.Reasonf("model %s has no GPU, because tasks that cannot be preempted for it hold them: "+
-			"try again later, or ask an admin to guarantee GPUs to models (gpupool quota set models --guarantee N)", m.Name)
-		for _, r := range slices.Clone(m.queue) {
-			if !r.IsLoadCommand {
-				s.refuse(r, why, time.Minute)
-			}
-		}
-	}
 }

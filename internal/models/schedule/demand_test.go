@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/site/unittest"
 )
 
@@ -21,13 +22,13 @@ func TestDemandsAreThoseOfOnePool(t *testing.T) {
 }
 
 func TestOnlyThoseWhoChoseToWaitDoSoWithoutGPUs(t *testing.T) {
-	w := newWorld(Config{Autoscaled: true})
+	w := newWorld(Config{})
 	w.setModels([]truth{parseModel([]string{"m"}), parseModel([]string{"patient", "patience=1h"})})
 	w.ask(1, "m", 0)
 	w.ask(2, "patient", 0)
 	w.clients[3] = &client{model: "m", patient: true}
 	w.step(RequestArrived{Request: 3, Model: "m", IsLoadCommand: true})
-	w.step(ClassStarved{Starved: true})
+	w.step(ClassStarved{Jobs: work.JobsInTheWay{Blocked: true}})
 	w.wait(time.Second)
 	unittest.Equal(t, "waiting", slices.Sorted(maps.Keys(w.clients)), []RequestID{2, 3})
 	unittest.Contains(t, "invariants", w.err, "")

@@ -67,7 +67,7 @@ func (s *Scheduler) advanceDisplacement() {
 func (s *Scheduler) beginDisplacement() bool {
 	for _, c := range s.classes {
 		// A class needs GPUs if the pool has none for its next worker, and its models are waiting for that worker.
-		needsGPUs := c.awaitingGPUsSince != 0 && (c.slotShortfall != 0 || c.widens && s.isActive(c)) && !c.starved
+		needsGPUs := c.awaitingGPUsSince != 0 && (c.slotShortfall != 0 || c.widens && s.isActive(c)) && c.jobs.EndsBy(s.now.Add(max(s.cfg.QueueTimeout, 0)))
 		otherWaitedLonger := s.displacement != nil && s.displacement.class.awaitingGPUsSince <= c.awaitingGPUsSince
 		if !needsGPUs || !s.dueOrSetTimer(max(c.awaitingGPUsSince.Add(blockedGrace), c.nextDisplacementAt)) || otherWaitedLonger {
 			continue

@@ -13,6 +13,7 @@ const (
 	staying   exitPhase = iota
 	surplus             // its class has too many; it serves until its engines have moved, and may yet stay
 	vacated             // an engine was unloaded or replaced; if that was its last, it leaves as soon as that has stopped
+	reclaimed           // a queued task gets its GPUs; it serves until its models have moved, and gets no new engine
 	draining            // it takes no new requests, and is released once the others have finished
 	preempted           // the same, but by a deadline
 	released            // the pool has been told to end it
@@ -23,6 +24,7 @@ type exit struct {
 	phase    exitPhase
 	since    work.Time // when the phase began
 	deadline work.Time // of a preemption; 0 if there is none
+	movesEnd work.Time // when a reclaimed worker stops waiting for its models to move
 	reason   Reason    // why it was last chosen to leave
 }
 
@@ -88,3 +90,44 @@ func (s *Scheduler) release(w *worker, why Reason) {
 	}
 	w.leave(s.now, released, why)
 }
+
+// Departure is a worker on its way out.
+type Departure struct {
+	Worker WorkerID
+
+	SuccessorMilli int  // the GPUs of the worker that its models need before it can leave; 0 if they need none
+	HasSuccessor   bool // it is cordoned, and they have one
+	HasFailed      bool // one of those models failed its last start
+	BacksOff       bool // and is not tried again yet
+
+	ForTask  work.TaskID // the task that waits for its models to move, or 0
+	Deadline work.Time   // for those moves
+}
+
+// Departures lists the workers that are cordoned, being emptied, or of no use to their models' latest revisions.
+func (s *Scheduler) Departures() (all []Departure) {
+	for _, w := range s.workers {
+		d := Departure{Worker: w.ID, HasSuccessor: w.evacuating}
+		switch {
+		case w.exit.phase == reclaimed:
+			d.ForTask, d.Deadline = w.exit.reason.ForTask, w.exit.movesEnd
+		case !w.schedulable():
+		case w.hasEngine((*engine).canStay) || len(w.engines) == 0 && !w.Cordoned:
+			continue
+		default:
+			for _, e := range w.engines {
+				m := e.model.current
+				if m.class.pool == w.class.pool && !m.LacksHost() {
+					d.SuccessorMilli = max(d.SuccessorMilli, m.class.Milli)
+				}
+				d.HasFailed = d.HasFailed || m.failures > 0
+				d.BacksOff = d.BacksOff || m.brokenUntil > s.now
+			}
+		}
+		all = append(all, d)
+	}
+	return all
+}
+
+// canStay reports whether the engine's worker can go on running its model.
+func (e *engine) canStay() bool { return e.worker.canRun(e.model.current) && !e.worker.Cordoned }

@@ -42,6 +42,10 @@ func (s *planner) lacksLayout(old *engine) bool {
 		return false
 	}
 	m.waitsUntil = s.now.Add(planInterval)
+	if !old.worker.hasEngine((*engine).canStay) { // Its worker is replaced, so the models need no more GPUs in the end.
+		m.waitsFor = "its new worker must start before the old one ends, and gets the next GPUs that become free; no job is stopped for that"
+		return true
+	}
 	m.waitsFor = fmt.Sprintf("it needs a worker of its own kind, with which the models would need %.0f GPUs, and they can get only %.0f: "+
 		"free or add GPUs, change the other models too, or undo the change", math.Ceil(max(needed.GPUs, held+1)), math.Ceil(held))
 	return true

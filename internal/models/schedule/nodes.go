@@ -23,5 +23,12 @@ func (s *planner) awaitsNode(old *engine) bool {
 		m.waitsFor = "it needs " + m.class.Request.String() + ", which no node has free: wait for an autoscaler, add a node, or undo the change"
 		return true
 	}
-	return old.worker.evacuating && s.cfg.Autoscaled && s.now < m.class.awaitingGPUsSince.Add(newNodePatience)
+	mayGetNode := s.cfg.Autoscaled && s.now < old.worker.cordonedAt.Add(newNodePatience)
+	return old.worker.evacuating && mayGetNode && !old.worker.hasSuccessor()
+}
+
+// hasSuccessor reports whether a cordoned worker's class has gained a worker for each that is cordoned.
+func (w *worker) hasSuccessor() bool {
+	isNew := func(x *worker) bool { return !x.Cordoned && x.joinedAt > w.cordonedAt }
+	return count(w.class.workers, isNew) >= count(w.class.workers, func(x *worker) bool { return x.Cordoned })
 }

@@ -46,7 +46,7 @@ func (s *planner) replacementGain(old, replacement *engine, oldInterference, new
 
 // replacementReason says what a successor improves.
 func (e *engine) replacementReason(next *engine) Reason {
-	if e.worker.evacuating {
+	if e.worker.evacuating || e.worker.exit.phase == reclaimed {
 		return because(Moved, "its worker is being emptied")
 	}
 	if e.outdated() {

@@ -139,7 +139,7 @@ func (s *planner) markSurplus(c *class, excess int) {
 	var marked, others []*worker
 	for _, w := range c.workers {
 		switch {
-		case excess <= 0 || !w.schedulable() || s.cfg.keepsWarm(w) || w.isResident() || w.isAwaited():
+		case excess <= 0 || w.exit.phase >= reclaimed || s.cfg.keepsWarm(w) || w.isResident() || w.isAwaited():
 			w.stay(surplus)
 		case w.isSurplus():
 			marked = append(marked, w)

@@ -96,6 +96,11 @@ func (w *world) directive(d *datadriven.TestData) error {
 		w.step(ClassBlocked{o["class"], d.Cmd == "blocked"})
 	case "drain": // ID
 		w.step(DrainWorker{WorkerID(id(0)), because(Reclaimed, "test")})
+	case "reclaim": // ID [in=]
+		x := ReclaimedWorker{WorkerID(id(0)), because(Reclaimed, "test"), w.now.Add(o.duration("in", time.Hour))}
+		w.step(WorkersReclaimed{Wanted: []ReclaimedWorker{x}})
+	case "keep": // ID
+		w.step(WorkersReclaimed{Kept: []WorkerID{WorkerID(id(0))}})
 	case "unload": // MODEL
 		w.step(UnloadModel{args[0]})
 	case "idle":

@@ -105,6 +105,8 @@ func (s *Scheduler) Step(now work.Time, ev Event) []Command {
 			}
 			s.retireWorker(w, ev.Reason)
 		}
+	case WorkersReclaimed:
+		s.setReclaimed(ev)
 	case UnloadModel:
 		if m := s.models[ev.Model]; m != nil {
 			s.unload(m, because(Operator, "it was unloaded"))
@@ -122,7 +124,7 @@ func (s *Scheduler) Step(now work.Time, ev Event) []Command {
 			}
 		}
 	case ClassStarved:
-		s.class(ev.Class).starved = ev.Starved
+		s.class(ev.Class).jobs = ev.Jobs
 	case EngineObserved:
 		s.observe(ev)
 	case InferenceEnded:
@@ -207,8 +209,8 @@ func (s *Scheduler) answerQueues() {
 	for _, m := range slices.Backward(s.active) { // Backward, because a model may leave the list.
 		s.dispatch(m) // An engine that was draining may accept requests again.
 		s.shedLoad(m)
-		s.rejectStale(m)
 		s.refuseStarved(m)
+		s.rejectStale(m)
 	}
 }
 

@@ -260,7 +260,7 @@ func (s *Scheduler) isPlaceable(m *model) bool {
 // A worker that the model's class does not normally use qualifies once the class has waited blockedGrace for a GPU.
 func (s *Scheduler) isEligible(w *worker, m *model) bool {
 	c := m.class
-	return w.schedulable() &&
+	return w.exit.phase < reclaimed &&
 		w.canRun(m) &&
 		(c.ownsOrBorrows(w) && w.welcomes(m) || c.awaitingGPUsSince != 0 && s.dueOrSetTimer(c.awaitingGPUsSince.Add(blockedGrace)))
 }

@@ -28,6 +28,7 @@ type worker struct {
 	startProgressAt                   work.Time // when a start here was last known to make progress
 
 	exit       exit
+	cordonedAt work.Time
 	evacuating bool // it is cordoned, and its models have another worker to go to; set by each cycle
 
 	scratch       []layout.Occupant // see describeAll
@@ -118,6 +119,9 @@ func (s *Scheduler) setWorker(ev WorkerUpdated) {
 		c.pool.stale = true
 		c.account.NoteJoined()
 	}
+	if ev.Cordoned && !w.Cordoned {
+		w.cordonedAt = s.now
+	}
 	w.WorkerUpdated = ev
 	w.hostMemory.capacityMiB = ev.HostMiB
 	w.hostMemory.machine.capacityMiB = ev.MachineMiB
@@ -140,6 +144,7 @@ func (s *Scheduler) removeWorker(ev WorkerExited) {
 	if w == nil {
 		return
 	}
+	isMissed := w.hasEngine(isLastReplicaInUse(s.now))
 	for _, e := range slices.Clone(w.engines) {
 		s.removeEngine(e, cmp.Or(e.retirement, w.exit.reason, because(Failed, "%s", cmp.Or(ev.Failure, "its worker ended"))))
 	}
@@ -153,8 +158,8 @@ func (s *Scheduler) removeWorker(ev WorkerExited) {
 	w.hostMemory.workers = without(w.hostMemory.workers, w)
 	w.hostMemory.machine.workers = without(w.hostMemory.machine.workers, w)
 	for _, c := range s.classes {
-		if c.ownsOrBorrows(w) && !s.isActive(c) {
-			c.forgoReplacement() // A worker that is lost while idle is not replaced until a request comes.
+		if c.ownsOrBorrows(w) && !s.isActive(c) && !isMissed {
+			c.forgoReplacement() // A worker that no model in use depended on is not replaced until a request comes.
 		}
 	}
 }

@@ -100,14 +100,14 @@ func TestRunningWorker(t *testing.T) {
 
 		(&sharing{Loop: s.Loop}).SetFloor("main", &work.Floor{})
 		synctest.Wait()
-		_, victims := s.Loop.Reclaim("main", []work.TaskID{1})
+		victims := s.Loop.Reclaim("main", []work.TaskID{1})
 		unittest.Equal(t, "released with an empty queue", len(victims), 0)
 		_, err := s.Loop.Apply(t.Context(), core.SetTenant{Tenant: work.Tenant{Name: "team"}})
 		must(t, err)
 		queued, err := s.Loop.Apply(t.Context(), core.Submit{Spec: work.Spec{Tenant: "team", Pool: "main", Command: []string{"1s"}, Request: work.Request{GPUs: 1}}})
 		must(t, err)
-		task, victims := s.Loop.Reclaim("main", []work.TaskID{99, 1})
-		unittest.Equal(t, "worker and task", append(victims, task), []work.TaskID{1, queued})
+		first := s.Loop.Reclaim("main", []work.TaskID{99, 1})[0]
+		unittest.Equal(t, "worker and task", append(first.Workers, first.Task), []work.TaskID{1, queued})
 
 		_, changed := s.pool.Tasks()
 		must(t, s.pool.Cancel(t.Context(), 1))

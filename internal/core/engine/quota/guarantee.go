@@ -23,6 +23,16 @@ func (q *Ledger) Guarantee(tenant string) int {
 // AnyGuarantee reports whether any tenant has a guaranteed quota.
 func (q *Ledger) AnyGuarantee() bool { return q.guaranteed > 0 }
 
+// AnyGuaranteeBut reports whether a tenant other than the named one has a guaranteed quota.
+func (q *Ledger) AnyGuaranteeBut(tenant string) bool {
+	for name := range q.tenants { // map order is irrelevant: any will do
+		if name != tenant && q.Guarantee(name) > 0 {
+			return true
+		}
+	}
+	return false
+}
+
 // capacity is the usable GPUs of all pools, in thousandths of a GPU.
 func (q *Ledger) capacity() (sum int) {
 	for _, s := range q.pools {
@@ -204,4 +214,14 @@ func (p *NonPreemptibleUsage) guaranteedToOthers(except string, held map[string]
 		}
 	}
 	return sum
+}
+
+// CanGuarantee reports whether the cluster has room for all guaranteed quotas if that of a tenant were milli.
+func (q *Ledger) CanGuarantee(tenant string, milli int) bool {
+	for name := range q.tenants { // map order is irrelevant: a sum of whole numbers
+		if name != tenant {
+			milli += q.Guarantee(name)
+		}
+	}
+	return milli <= q.capacity()
 }

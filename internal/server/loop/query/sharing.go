@@ -25,7 +25,7 @@ func (r Reader) PoolsWithFloor() (names []string) {
 }
 
 // Reclaim is engine.Engine.Reclaim.
-func (r Reader) Reclaim(pool string, idle []work.TaskID) (work.TaskID, []work.TaskID) {
+func (r Reader) Reclaim(pool string, idle []work.TaskID) []work.Reclaim {
 	defer r.lock().Unlock()
 	return r.state.Reclaim(pool, idle)
 }
@@ -36,14 +36,20 @@ func (r Reader) HasSpareGPUs(pool string, request work.Request) bool {
 	return r.state.HasSpareGPUs(pool, request)
 }
 
-// GPUsInSight is engine.Engine.GPUsInSight.
-func (r Reader) GPUsInSight(worker work.TaskID) bool {
+// JobsInTheWay is engine.Engine.JobsInTheWay.
+func (r Reader) JobsInTheWay(worker work.TaskID) work.JobsInTheWay {
 	defer r.lock().Unlock()
-	return r.state.GPUsInSight(worker)
+	return r.state.JobsInTheWay(worker)
 }
 
 // Leftover is engine.Engine.Leftover.
 func (r Reader) Leftover(pool string, whole work.Request, minMiB int64) work.Request {
 	defer r.lock().Unlock()
 	return r.state.Leftover(pool, whole, minMiB)
+}
+
+// WasPreempted is engine.Engine.WasPreempted.
+func (r Reader) WasPreempted(worker work.TaskID) bool {
+	defer r.lock().Unlock()
+	return r.state.WasPreempted(worker)
 }

@@ -1,0 +1,65 @@
+package engine
+
+import (
+	"slices"
+
+	"github.com/gpupool/gpupool/internal/core/work"
+)
+
+// A replacement is not growth. The model endpoint says which workers are being replaced (work.Floor), and their
+// successors take their places in the floor:
+//
+//	predecessor                  its GPUs                 the successor gets
+//	drained, cordoned or lost    no longer count          the next GPUs, or those of a borrower
+//	of an old image or release   count until it has left  the next GPUs, for one worker beyond the floor
+
+// isReplaced reports whether a lease is that of a worker which has passed on its place in the floor.
+func (l *Lease) isReplaced() bool {
+	floor := l.task.pool.Floor
+	return floor != nil && slices.Contains(floor.ReplacedWorkers, l.Task)
+}
+
+func (p *pool) replacesWorkers() bool {
+	return len(p.Floor.ReplacedWorkers) > 0 || p.Floor.SuccessorGPUs > 0
+}
+
+// workerMilliWith is what the workers of a queued worker's pool will hold once it has started, without the replaced ones.
+func (ps *poolStore) workerMilliWith(t *Task) int {
+	milli := t.pool.workerMilli
+	for _, id := range t.pool.Floor.ReplacedWorkers {
+		w := ps.tasks[id]
+		if w != nil && w.lease != nil && !ps.borrows(w.lease) && ps.hostAt(w.lease.Parts[0].Host).Up {
+			milli -= work.TotalMilli(w.lease.heldParts())
+		}
+	}
+	return milli + ps.pendingDemand(t).Milli + ps.minMilli(t)
+}
+
+// reclaimsFloor reports whether a queued task may preempt the borrowers of the floor. A rollout's successor may not.
+func (ps *poolStore) reclaimsFloor(t *Task) bool {
+	return t.IsModelWorker() && ps.hasFloor(t.pool) && ps.workerMilliWith(t) <= 1000*ps.floorSize(t.pool, 0)
+}
+
+// regainsFloor reports whether a queued task is the successor of a worker of the floor that was lost or is draining.
+func (ps *poolStore) regainsFloor(t *Task) bool {
+	return ps.reclaimsFloor(t) && ps.workerMilliWith(t) <= t.pool.Floor.HadMilli
+}
+
+// yieldsToSuccessor reports whether such a successor may preempt a task, provided that the task's tenant is above its
+// guaranteed quota. The task must have agreed to that, or been warned at its start.
+func (t *Task) yieldsToSuccessor() bool {
+	return !t.IsModelWorker() && (t.agreedToRequeue() || t.Loan == quotaLoan || t.Loan == excessLoan)
+}
+
+// mayBeDownFor reports whether a host is one that a successor avoids because its predecessor went missing there. A job
+// on it would be preempted for nothing.
+func (pe *preemption) mayBeDownFor(successor *Task, host int) bool {
+	return slices.Contains(successor.Spec.AvoidHosts, pe.hostAt(host).Info.Name) &&
+		slices.ContainsFunc(pe.leases.onHost[host], (*Lease).isReplaced)
+}
+
+// WasPreempted reports whether a worker lost its GPUs to another task's right, and not to a fault or a drain.
+func (e *Engine) WasPreempted(worker work.TaskID) bool {
+	t := e.tasks[worker]
+	return t != nil && t.Reason.Code == work.Preempted
+}

@@ -1,0 +1,128 @@
+package engine
+
+import (
+	"testing"
+	"time"
+
+	"github.com/gpupool/gpupool/internal/core/gpu"
+	"github.com/gpupool/gpupool/internal/core/work"
+)
+
+func (l floorLab) changeFloor(change func(*work.Floor)) {
+	floor := *l.e.pools.byName["p"].Floor
+	change(&floor)
+	l.step(FloorSet{"p", &floor})
+}
+
+// replace cordons a worker's GPU, and returns its successor.
+func (l floorLab) replace(worker *Task) *Task {
+	l.step(SetGPUVerdict{GPU: worker.lease.Parts[0].Slices[0].GPU, Action: gpu.VerdictCordon})
+	l.changeFloor(func(f *work.Floor) { f.ReplacedWorkers = []work.TaskID{worker.ID} })
+	return l.worker()
+}
+
+func TestSuccessorPreemptsOnlyBorrowers(t *testing.T) {
+	other := []work.Tenant{{Name: "b", GuaranteeGPUs: 1}}
+	both := []work.Tenant{other[0], {Name: "a", GuaranteeGPUs: 1}}
+	for name, c := range map[string]struct {
+		job      work.Spec
+		tenants  []work.Tenant
+		preempts bool
+	}{
+		"silent":               {},
+		"agreed":               {work.Spec{CheckpointInterval: time.Minute}, nil, true},
+		"warned":               {work.Spec{}, other, true},
+		"no-preempt":           {work.Spec{Elastic: work.Elastic{NoPreempt: true}}, other, false},
+		"within its guarantee": {work.Spec{CheckpointInterval: time.Minute}, both, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			l := newFloorLab(t, 3, work.Floor{GPUs: 1, Needed: 1, HadMilli: 1000}, c.tenants...)
+			worker, bystander, job := l.worker(), l.job(1, work.Spec{Tenant: "b"}), l.job(1, c.job)
+			if name == "warned" {
+				l.says(l.e.DescribeBorrowing(job), "if the models lose a GPU")
+			}
+			next, successor := l.job(1, work.Spec{Tenant: "b"}), l.replace(worker)
+			jobs := l.e.JobsInTheWay(successor.ID)
+			l.pass(l.now.Add(9 * time.Minute))
+			l.expect(work.StateRunning, job, bystander)
+			if !jobs.Blocked || jobs.Preempts != c.preempts {
+				t.Fatalf("the successor is told %+v", jobs)
+			}
+			if c.preempts {
+				l.pass(jobs.Until)
+			} else {
+				l.pass(l.now.Add(time.Hour))
+				l.expect(work.StateRunning, job)
+				l.step(Cancel{Task: job.ID})
+			}
+			l.expect(work.StateRunning, successor, bystander)
+			l.expect(work.Queued, next)
+		})
+	}
+}
+
+func TestRolloutGetsTheNextGPUAndPreemptsNobody(t *testing.T) {
+	l := newFloorLab(t, 2, work.Floor{GPUs: 1, Needed: 1, HadMilli: 1000})
+	old, borrower, next := l.worker(), l.job(1, work.Spec{CheckpointInterval: time.Minute}), l.job(1, work.Spec{})
+	l.changeFloor(func(f *work.Floor) {
+		f.LeavingWorkers = []work.TaskID{old.ID}
+		f.SuccessorGPUs = 1
+	})
+	successor := l.worker()
+	l.pass(l.now.Add(time.Hour))
+	l.expect(work.StateRunning, borrower)
+	l.step(Cancel{Task: borrower.ID})
+	l.expect(work.StateRunning, successor)
+	l.expect(work.Queued, next)
+	l.reclaims(nil)
+}
+
+func TestGuaranteeIsAdvisedOnlyIfItHelps(t *testing.T) {
+	for name, c := range map[string]struct {
+		job     work.Spec
+		tenants []work.Tenant
+		helps   bool
+	}{
+		"plain":      {helps: true},
+		"long limit": {job: work.Spec{MaxRuntime: time.Hour}, helps: true},
+		"ends soon":  {job: work.Spec{MaxRuntime: time.Minute}},
+		"no-preempt": {job: work.Spec{Elastic: work.Elastic{NoPreempt: true}}},
+		"guaranteed": {tenants: []work.Tenant{{Name: "a", GuaranteeGPUs: 1}}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			l := newFloorLab(t, 1, work.Floor{}, c.tenants...)
+			l.job(1, c.job)
+			worker := l.worker()
+			jobs := l.e.JobsInTheWay(worker.ID)
+			if !jobs.Blocked || (jobs.GuaranteeGPUs > 0) != c.helps || (jobs.Until > 0) != (c.job.MaxRuntime > 0) {
+				t.Fatalf("got %+v", jobs)
+			}
+			if c.helps {
+				l.step(SetTenant{work.Tenant{Name: work.ModelsTenant, GuaranteeGPUs: float64(jobs.GuaranteeGPUs)}})
+				if after := l.e.JobsInTheWay(worker.ID); after.Until != jobs.GuaranteeBy || after.GuaranteeGPUs > 0 {
+					t.Errorf("after following %+v: %+v", jobs, after)
+				}
+				l.pass(jobs.GuaranteeBy)
+				l.expect(work.StateRunning, worker)
+			}
+		})
+	}
+}
+
+func TestSpareWorkersAreReclaimedTogether(t *testing.T) {
+	l := newFloorLab(t, 4, work.Floor{GPUs: 1, Needed: 1}, work.Tenant{Name: "a", LimitGPUs: 2})
+	workers := []*Task{l.worker(), l.worker(), l.worker(), l.worker()}
+	l.expect(work.Queued, l.job(1, work.Spec{}), l.job(1, work.Spec{}), l.job(1, work.Spec{}))
+	l.reclaims(nil, workers[3].ID, workers[2].ID) // The quota limit blocks the third job.
+}
+
+func TestGuaranteeWaitsForAMoveUntilItIsDue(t *testing.T) {
+	l := newFloorLab(t, 2, work.Floor{GPUs: 1, Needed: 1}, work.Tenant{Name: "a", GuaranteeGPUs: 1})
+	l.worker()
+	spare, job := l.worker(), l.job(1, work.Spec{})
+	due := l.e.Reclaim("p", nil)[0].By
+	l.pass(due.Add(-time.Second))
+	l.expect(work.StateRunning, spare)
+	l.pass(job.QueuedAt.Add(10*time.Minute + time.Second))
+	l.expect(work.StateRunning, job)
+}

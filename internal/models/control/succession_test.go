@@ -1,0 +1,43 @@
+package control
+
+import (
+	"testing"
+
+	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/site/unittest"
+)
+
+func TestOnlyWhatWasLostMayBeRegained(t *testing.T) {
+	for how, c := range map[string]struct {
+		ev   schedule.Event
+		want int
+	}{
+		"lost":      {nil, 1000},
+		"preempted": {schedule.WorkerPreempted{Worker: 1}, 0},
+		"reclaimed": {schedule.DrainWorker{Worker: 1}, 0},
+	} {
+		p := newSharedPool(nil)
+		p.serveOne()
+		p.step(c.ev, schedule.WorkerExited{Worker: 1})
+		unittest.Equal(t, how, p.floors[""].HadMilli, c.want)
+		unittest.Equal(t, how+", after a restart", newSharedPool(p.floors).floors[""].HadMilli, c.want)
+	}
+}
+
+func TestFailingSuccessorLosesItsRights(t *testing.T) {
+	p := newSharedPool(nil)
+	p.serveOne()
+	p.step(schedule.WorkerUpdated{ID: 1, Class: "1", HostMiB: 1 << 20, DeviceMiB: 80 << 10, UsableGPUMiB: 78 << 10, Cordoned: true})
+	unittest.Equal(t, "cordoned", p.floors[""].ReplacedWorkers, []work.TaskID{1})
+	unittest.Equal(t, "what it may regain", p.floors[""].HadMilli, 1000)
+
+	p.workers = append(p.workers, Worker{ID: 2, Class: "1", Failed: true})
+	p.c.Submitted(p.now, "1", nil)
+	p.step(nil)
+	unittest.Equal(t, "during the backoff", p.floors[""].ReplacedWorkers, nil)
+	p.now = p.now.Add(SubmitBackoff)
+	p.step(nil)
+	unittest.Equal(t, "at the next attempt", p.floors[""].ReplacedWorkers, []work.TaskID{1})
+	unittest.Equal(t, "what that may preempt for", p.floors[""].HadMilli, 0)
+}
