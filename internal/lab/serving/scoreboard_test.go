@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/gpupool/gpupool/internal/models/cost"
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 )
 
@@ -70,12 +71,46 @@ func (r row) measure(t *testing.T, seed uint64) result {
 	return got
 }
 
+// TestScaleDownOnASlowDisk gives a row disks of 240 MB/s, a tenth of what the scheduler assumes.
+func TestScaleDownOnASlowDisk(t *testing.T) {
+	t.Parallel()
+	hosttest.Long(t)
+	r, failed := rowNamed("autoscaled-even"), 0
+	for _, seed := range r.seeds[:4] {
+		traffic, c, err := r.Generate(seed)
+		if err != nil {
+			t.Fatal(err)
+		}
+		c.ReloadPerGiB = 10 * cost.ReloadPerGiB
+		failed += newPool(traffic, r.GPUs, c, r.objectives()).run().Failed
+	}
+	t.Logf("%d requests failed", failed)
+	if failed > 15 {
+		t.Error("want at most 15")
+	}
+}
+
+// TestOfficeKeepsItsWorkerOverLunch needs more seeds than are recorded, because each has only a few lulls.
+func TestOfficeKeepsItsWorkerOverLunch(t *testing.T) {
+	t.Parallel()
+	hosttest.Long(t)
+	const seeds = 10
+	mean := 0.0
+	for seed := range uint64(seeds) {
+		mean += rowNamed("daily-office-all-fit").measure(t, seed+1).good / seeds
+	}
+	t.Logf("%.1f %% good", mean)
+	if mean < 97 {
+		t.Error("want 97 %")
+	}
+}
+
 type goal struct{ gpus, worstKind float64 }
 
 // autoscaledGoals are for the rows in which no request may fail.
 func autoscaledGoals() map[string]goal {
 	return map[string]goal{
-		"autoscaled-even":    {6.5, 0.95},
+		"autoscaled-even":    {7.1, 0.95},
 		"autoscaled-team":    {22, 0.95},
 		"autoscaled-growth":  {20, 0.95},
 		"autoscaled-steady":  {68, 0.95},

@@ -50,3 +50,18 @@ func TestNarrowModelPrefersItsOwnRentedWorkers(t *testing.T) {
 	log := w.play(t, "ask b 3")
 	unittest.Equal(t, log, strings.Contains(log, "start b on 1"), true)
 }
+
+func TestScaleDownDoesNotCountOnTheDisk(t *testing.T) {
+	w := playing(t, "a gpu=10 ram=60 pauses disk pinned; b gpu=10 ram=60 pauses disk",
+		"worker 1 host=x ram=100 awake=a; worker 2 host=y awake=b; ask b 1; over 1")
+	w.s.models["b"].TTFT = time.Hour // At the assumed speed, a reload would be in time.
+	unittest.Equal(t, "it moves", strings.Contains(w.play(t, "wait for=7m"), "start b on 1"), false)
+}
+
+func TestLastWorkerStaysForAnHour(t *testing.T) {
+	const used = "worker 1 awake=a; ask a 1 2 3 4 5 6; over 1 2 3 4 5 6"
+	w := playing(t, "a", used)
+	unittest.Equal(t, "released over lunch", strings.Contains(w.play(t, "wait for=59m"), "release 1"), false)
+	unittest.Contains(t, "later", w.play(t, "wait for=10m"), "release 1")
+	unittest.Contains(t, "on a cordoned node", playing(t, "a", used).play(t, "wait for=40m; cordon 1 then=5m"), "release 1")
+}
