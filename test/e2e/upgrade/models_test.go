@@ -19,6 +19,8 @@ import (
 type modelHost struct {
 	*installation
 	dir, vllm string
+
+	unloggedMoves int // of each model, which the old release may have made
 }
 
 func newModelHost(t *testing.T, gpus int) modelHost {
@@ -68,7 +70,10 @@ func (h modelHost) wantOneStartEach(models ...string) {
 		events := h.events(name)
 		starts := strings.Count(events, `"kind":"start"`)
 		moves := len(regexp.MustCompile(`"an engine is starting" model=`+name+` task=\d+ why="moved: its interference`).FindAllString(h.Log.String(), -1))
-		if starts == 0 || starts > 1+moves || strings.Contains(events, `"kind":"oom"`) {
+		// If the old release logs no starts, each logged one is the new server's.
+		restarts := regexp.MustCompile(`"an engine is starting" model=` + name + ` task=\d+ why="?(requested|prewarmed|changed|resized)`)
+		restarted := h.unloggedMoves > 0 && restarts.MatchString(h.Log.String())
+		if starts == 0 || starts > 1+moves+h.unloggedMoves || restarted || strings.Contains(events, `"kind":"oom"`) {
 			h.T.Fatalf("model %s was restarted or ran out of memory:\n%s", name, events)
 		}
 		h.T.Logf("%s: %d starts, %d moves, %d sleeps", name, starts, moves, strings.Count(events, `"kind":"sleep"`))
@@ -93,6 +98,9 @@ func upgradeModelWorkers(t *testing.T, commit string) {
 	}{{"no GPU free", 4, syscall.SIGTERM}, {"one GPU free", 5, syscall.SIGKILL}} {
 		t.Run(c.name, func(t *testing.T) {
 			h := newModelHost(t, c.gpus)
+			if commit == "7162af34" { // It is the only release that moves engines without logging that.
+				h.unloggedMoves = 1
+			}
 			h.serve(exe)
 			h.call("PUT /v1/tenants/models/secrets/HF_TOKEN", `{"value":"not-a-real-token"}`, "")
 			h.add("wide", "--gpus 2", "--tensor-parallel-size 2")
