@@ -1218,6 +1218,9 @@ components:
             - "null"
         id:
           type: string
+        jobs_in_the_way:
+          description: Set if it is in use, and has no engine because jobs hold the GPUs. It says until when, and names no job
+          type: string
         kind:
           description: chat, completion, embedding, reranking or transcription; absent if unknown
           examples:

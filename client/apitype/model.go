@@ -98,6 +98,8 @@ type Model struct {
 
 	Cache *ModelCache `json:"cache,omitempty" doc:"KV cache and prefix cache statistics; absent unless the engines report them, as vLLM and SGLang do"`
 
+	JobsInTheWay string `json:"jobs_in_the_way,omitempty" doc:"Set if it is in use, and has no engine because jobs hold the GPUs. It says until when, and names no job"`
+
 	PauseCheck string `json:"pause_check,omitempty" enum:"failed,pending,unchecked,passed" doc:"Whether its answers survive a sleep with requests in flight; the worst result among its engines. Absent if they cannot pause, or none has run"`
 }
 

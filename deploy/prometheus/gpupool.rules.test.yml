@@ -402,6 +402,21 @@ tests:
               summary: Model m lacks 1 of its minimum copies.
               runbook_url: https://github.com/gpupool/gpupool/blob/main/docs/monitoring.md#gpupoolmodellackscopies
 
+  - name: GpupoolModelBlockedByJobs
+    interval: 1m
+    input_series:
+      - series: 'gpupool_model_blocked_by_jobs{job="gpupool", model="m"}'
+        values: '_x10 1x10'
+    alert_rule_test:
+      - {alertname: GpupoolModelBlockedByJobs, eval_time: 9m, exp_alerts: []}
+      - alertname: GpupoolModelBlockedByJobs
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: gpupool, model: m}
+            exp_annotations:
+              summary: No engine serves model m, because jobs hold the GPUs.
+              runbook_url: https://github.com/gpupool/gpupool/blob/main/docs/monitoring.md#gpupoolmodelblockedbyjobs
+
   - name: GpupoolRolloutFailed
     interval: 1m
     input_series:

@@ -181,6 +181,14 @@ groups:
           summary: Model {{ $labels.model }} lacks {{ $value }} of its minimum copies.
           runbook_url: https://github.com/gpupool/gpupool/blob/main/docs/monitoring.md#gpupoolmodellackscopies
 
+      - alert: GpupoolModelBlockedByJobs # for: a borrower's grace period
+        expr: max by (job, model) (gpupool_model_blocked_by_jobs) == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: No engine serves model {{ $labels.model }}, because jobs hold the GPUs.
+          runbook_url: https://github.com/gpupool/gpupool/blob/main/docs/monitoring.md#gpupoolmodelblockedbyjobs
+
       - alert: GpupoolRolloutFailed
         expr: max by (job, model) (gpupool_model_rollout_failed) == 1
         for: 1m

@@ -292,12 +292,11 @@ func (ex *explainer) describeBorrowing(t *Task) string {
 	warning := ex.describeBooking(l)
 	const forTenant = "its GPU is borrowed from another tenant's guaranteed quota: it may be preempted when that tenant needs it"
 	const forModels = "if the models lose a GPU"
-	yieldsToModels := t.Loan != "" && t.yieldsToSuccessor() && ex.pools.hasFloor(t.pool) && ex.placer.quota.Headroom(t.Tenant()) < 0
 	if warning == "" && ex.placer.usesOthersGuarantee(t, 0) {
 		warning = forTenant
 	}
 	switch {
-	case !yieldsToModels:
+	case !ex.pools.yieldsToModels(t):
 		return warning
 	case warning != "":
 		return warning + ", or " + forModels

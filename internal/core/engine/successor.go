@@ -63,3 +63,10 @@ func (e *Engine) WasPreempted(worker work.TaskID) bool {
 	t := e.tasks[worker]
 	return t != nil && t.Reason.Code == work.Preempted
 }
+
+// YieldsToModels reports whether a running task must be warned that a successor may preempt it.
+func (e *Engine) YieldsToModels(t *Task) bool { return e.pools.yieldsToModels(t) }
+
+func (ps *poolStore) yieldsToModels(t *Task) bool {
+	return t.Loan != "" && t.yieldsToSuccessor() && ps.hasFloor(t.pool) && ps.quota.Headroom(t.Tenant()) < 0
+}

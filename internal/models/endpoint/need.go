@@ -2,6 +2,7 @@ package endpoint
 
 import (
 	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/schedule"
 )
 
@@ -25,4 +26,10 @@ func (e *Endpoint) NeededReplicas() (all map[string]int) {
 func (e *Endpoint) Demands() (all map[string]schedule.StoredDemand) {
 	e.runInLoopAndWait(func() { all = e.Scheduler.StoredDemands() })
 	return all
+}
+
+// BestGuarantee is control.Controller.BestGuarantee.
+func (e *Endpoint) BestGuarantee() (j work.JobsInTheWay) {
+	e.runInLoopAndWait(func() { j = e.control.BestGuarantee() })
+	return j
 }

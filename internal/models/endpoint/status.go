@@ -77,6 +77,10 @@ func (e *Endpoint) withState(m *Model, s apitype.Model) apitype.Model {
 	// model. Otherwise explain why requests are waiting, if any are.
 	s.Reason = cmp.Or(s.Reason, e.control.Shortage(class).Fault, e.failureByModel[m.Name], e.failureByModel[m.Base])
 	s.Reason = cmp.Or(e.whyShutOut(m, ""), s.Reason)
+	if jobs := e.Scheduler.JobsInTheWay(m.engineName()); jobs.Blocked {
+		s.JobsInTheWay = "it has no GPU, because " + jobs.String()
+		s.Reason = strings.TrimSuffix(s.JobsInTheWay+"; "+s.Reason, "; ")
+	}
 	switch {
 	case s.Reason != "" || s.Waiting == 0: // There is a failure to report, or no wait to explain.
 	case starting:

@@ -88,7 +88,7 @@ func (s *modelAPI) visibleModels(ctx context.Context) []apitype.Model {
 			model.Spec, model.Revision, model.Problem = nil, nil, ""
 			// A failure quotes the engine's output, which may hold other tenants' prompts.
 			if model.Reason != "" {
-				model.Reason = "an operator can see why it is not ready"
+				model.Reason = cmp.Or(model.JobsInTheWay, "an operator can see why it is not ready")
 			}
 			for j := range model.Copies {
 				model.Copies[j].Why = ""

@@ -18,7 +18,7 @@ type modelMetrics struct {
 	ttft, interToken                           *prometheus.HistogramVec
 	states, kvUse, prefixHits, gpus, keyExpiry *prometheus.GaugeVec
 	missingCopies, failed, problems            *prometheus.GaugeVec
-	pauseChecks                                *prometheus.GaugeVec
+	pauseChecks, blockedByJobs                 *prometheus.GaugeVec
 	waiting, switches                          prometheus.Gauge
 
 	names labelLimiter // limits the model label; guarded by Metrics.mu
@@ -55,11 +55,12 @@ func (m *Metrics) newModels() *modelMetrics {
 			"Replicas that a model lacks of its min_copies, or of the one that a pin keeps awake.", "model"),
 		pauseChecks: m.gauge("gpupool_model_pause_check",
 			"1 for the result of the check of a model's pause: passed, failed, unchecked (it could not tell) or pending.", "model", "result"),
-		failed:    m.gauge("gpupool_model_rollout_failed", "1 while a model's latest change has failed, or its files cannot be prepared.", "model"),
-		problems:  m.gauge("gpupool_model_config_problem", "1 while a model's entry in the configuration file is not in effect.", "model"),
-		keyExpiry: m.gauge("gpupool_key_expiry_seconds", "Time until a tenant's next inference key expires.", "tenant"),
-		waiting:   m.gauge("gpupool_model_requests_waiting", "Model requests queued for an engine.").WithLabelValues(),
-		switches:  m.gauge("gpupool_model_switches", "Model swaps on GPUs since the server started.").WithLabelValues(),
+		blockedByJobs: m.gauge("gpupool_model_blocked_by_jobs", "1 while a model in use has no engine because jobs hold the GPUs.", "model"),
+		failed:        m.gauge("gpupool_model_rollout_failed", "1 while a model's latest change has failed, or its files cannot be prepared.", "model"),
+		problems:      m.gauge("gpupool_model_config_problem", "1 while a model's entry in the configuration file is not in effect.", "model"),
+		keyExpiry:     m.gauge("gpupool_key_expiry_seconds", "Time until a tenant's next inference key expires.", "tenant"),
+		waiting:       m.gauge("gpupool_model_requests_waiting", "Model requests queued for an engine.").WithLabelValues(),
+		switches:      m.gauge("gpupool_model_switches", "Model swaps on GPUs since the server started.").WithLabelValues(),
 	}
 }
 
@@ -117,6 +118,7 @@ func (m *Metrics) SetModels(all map[string]apitype.Model, switches uint64) {
 	defer m.mu.Unlock()
 	for _, vec := range []*prometheus.GaugeVec{
 		m.models.kvUse, m.models.prefixHits, m.models.missingCopies, m.models.failed, m.models.problems, m.models.pauseChecks,
+		m.models.blockedByJobs,
 	} {
 		vec.Reset()
 	}
@@ -125,6 +127,9 @@ func (m *Metrics) SetModels(all map[string]apitype.Model, switches uint64) {
 		states[x.State]++
 		waiting += x.Waiting
 		m.models.addShortfalls(name, x)
+		if x.JobsInTheWay != "" {
+			m.models.blockedByJobs.WithLabelValues(m.models.names.value(name)).Set(1)
+		}
 		if x.PauseCheck != "" {
 			m.models.pauseChecks.WithLabelValues(m.models.names.value(name), x.PauseCheck).Inc()
 		}

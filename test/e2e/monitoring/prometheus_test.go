@@ -105,8 +105,15 @@ func TestModelAlertsAndDashboards(t *testing.T) {
 	s.startMonitoring(ctx)
 	served := apitype.ModelSpec{Name: "model-0", Engine: "llama.cpp", FirstToken: "1ms", NextToken: "1ms",
 		Command: []string{program, "-m", file, "--port", "$PORT"}}
+	s.MustRun("run", "-d", "sleep", "600")
 	_, err := s.client.PutModel(ctx, served)
 	harness.Must(t, err)
+	_, err = s.client.ChatCompletion(ctx, map[string]any{"model": "model-0", "messages": []map[string]string{{"role": "user", "content": "Hello."}}})
+	if err == nil || !strings.Contains(err.Error(), "has no GPU") {
+		t.Fatalf("while a job holds the only GPU, a request gets %v", err)
+	}
+	s.awaitFiring(jobsAlert)
+	s.MustRun("cancel", "--wait", "1")
 	loadCtx, end := context.WithCancel(ctx)
 	var requests sync.WaitGroup
 	requests.Go(func() {
@@ -140,6 +147,7 @@ func TestModelAlertsAndDashboards(t *testing.T) {
 // The alerts and the dashboard that need a served model.
 const (
 	modelAlerts = "GpupoolModelsLate GpupoolModelRequestsBad GpupoolKeyExpiresSoon GpupoolEnginesFail GpupoolModelLacksCopies GpupoolRolloutFailed"
+	jobsAlert   = "GpupoolModelBlockedByJobs"
 	modelsBoard = "models.json"
 )
 
@@ -277,7 +285,7 @@ func (s *monitoredServer) allFired() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, m := range regexp.MustCompile(`- alert: (\w+)`).FindAllStringSubmatch(string(rules), -1) {
-		if !s.everFired[m[1]] && !strings.Contains(modelAlerts, m[1]) {
+		if !s.everFired[m[1]] && !strings.Contains(modelAlerts+jobsAlert, m[1]) {
 			s.T.Errorf("alert %s never fired in this test", m[1])
 		}
 	}

@@ -35,6 +35,7 @@ type podTask struct {
 	incompleteSince time.Time // zero unless a pod is missing
 	heldByIntake    bool      // the intake has put the task on hold
 	explainedAt     time.Time // when the reason for queueing was last recorded on its pods
+	warnedEpoch     uint32    // the last attempt that was told that it borrows
 	submitted       time.Time // zero if it was recovered from the journal
 
 	requestInputs inventory.RequestInputs // detects that the resource request is stale

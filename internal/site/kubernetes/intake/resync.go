@@ -116,6 +116,7 @@ func (in *Intake) reconcileGroups(ctx context.Context, groups []string) {
 			} else {
 				in.reconcileMembers(ctx, g, k)
 				in.trimGang(ctx, k)
+				in.warnBorrower(k, latest)
 			}
 			return k.Task == 0 // The ID is cleared if the gang was split.
 		})
