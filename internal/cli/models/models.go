@@ -67,8 +67,7 @@ unless -o wide is given, which also keeps the columns that a narrow terminal dro
 				}
 				showWarmUp(w, list.Data)
 				showGPUMemory(w, a.TableWidth(), list.GPUs)
-				pools, _ := api.Pools(ctx) // An inference key may not list them, and then gets no advice.
-				showNeeds(w, list.Needs, pools)
+				showNeeds(w, list.Needs)
 				for _, warning := range list.Warnings {
 					a.PrintErrln("warning:", warning)
 				}

@@ -17,25 +17,7 @@ func TestNeedSaysWhatMoreGPUsWouldBuy(t *testing.T) {
 		"With 1 more, about 99 % of requests would be good instead of 60 %.": {Needed: 3, Held: 2, Fits: true, GoodIfNeeded: 0.99, GoodAsHeld: 0.6},
 	} {
 		var out strings.Builder
-		showNeeds(&out, []apitype.ModelNeed{n}, nil)
+		showNeeds(&out, []apitype.ModelNeed{n})
 		unittest.Contains(t, "line", out.String(), want)
-	}
-}
-
-func TestGuaranteeIsAdvisedOnlyWhereItWorks(t *testing.T) {
-	for _, c := range []struct {
-		pool apitype.Pool
-		want string
-	}{
-		{apitype.Pool{GPUs: 1, HeldGPUs: 1}, ""},
-		{apitype.Pool{GPUs: 8, HeldGPUs: 1}, ""},
-		{apitype.Pool{GPUs: 2, HeldGPUs: 2}, "2\n"},
-		{apitype.Pool{GPUs: 8, HeldGPUs: 8}, "3\n"},
-	} {
-		var out strings.Builder
-		showNeeds(&out, []apitype.ModelNeed{{Needed: 2.5, Held: 1}}, []apitype.Pool{c.pool})
-		if _, got, _ := strings.Cut(out.String(), "--guarantee "); got != c.want {
-			t.Errorf("with %g of %d GPUs held, it says %q", c.pool.HeldGPUs, c.pool.GPUs, &out)
-		}
 	}
 }

@@ -121,7 +121,7 @@ func (s *modelAPI) listModels(ctx context.Context, in *ModelListView) (*response
 		list.GPUs = s.Models.MemoryLedgers(c.Tenant)
 		list.Needs = s.Models.Needs()
 		if in.View == "manage" && c.Role.AtLeast(asOperator) {
-			list.Warnings = s.Models.Warnings()
+			list.Warnings = append(s.Models.Warnings(), s.Models.AdviseGuarantee(c.Role)...)
 		}
 	}
 	return respond(list, nil)
