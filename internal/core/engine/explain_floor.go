@@ -2,6 +2,7 @@ package engine
 
 import (
 	"fmt"
+	"slices"
 
 	"github.com/gpupool/gpupool/internal/core/work"
 )
@@ -52,4 +53,20 @@ func (pl *placer) whyFloor(t *Task) work.Reason {
 			work.FormatDuration(pl.borrowerGrace())
 	}
 	return reason
+}
+
+// describeMoves says how long a task waits for the models on the spare GPUs that it gets, or returns "" if it gets none.
+func (ex *explainer) describeMoves(t *Task) string {
+	floor := t.pool.Floor
+	if floor == nil {
+		return ""
+	}
+	if end := floor.MovesEnd[t.ID]; end != 0 {
+		return "models are moving off its GPUs, by " + end.Text() + " at the latest; it starts when their last answers there have ended"
+	}
+	isWorker := func(id work.TaskID) bool { return ex.tasks[id].IsModelWorker() }
+	if t.Reservation() != nil && slices.ContainsFunc(tasksOf(ex.placer.workersInTheWay(t, noneIsIdle).Victims), isWorker) {
+		return "models are leaving its GPUs; those in use first start elsewhere, which takes at most two engine starts"
+	}
+	return ""
 }

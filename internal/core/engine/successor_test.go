@@ -121,6 +121,9 @@ func TestGuaranteeWaitsForAMoveUntilItIsDue(t *testing.T) {
 	l.worker()
 	spare, job := l.worker(), l.job(1, work.Spec{})
 	due := l.e.Reclaim("p", nil)[0].By
+	l.says(l.e.StateReason(job).Msg, "at most two engine starts")
+	l.changeFloor(func(f *work.Floor) { f.MovesEnd = map[work.TaskID]work.Time{job.ID: due} })
+	l.says(l.e.StateReason(job).Msg, "moving off its GPUs, by "+due.Text())
 	l.pass(due.Add(-time.Second))
 	l.expect(work.StateRunning, spare)
 	l.pass(job.QueuedAt.Add(10*time.Minute + time.Second))

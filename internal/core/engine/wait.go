@@ -67,6 +67,7 @@ func (ex *explainer) whyWaiting(t *Task) cause {
 // whyNoRoom explains why a task does not fit on the GPUs that are in service and not allocated.
 func (ex *explainer) whyNoRoom(t *Task) cause {
 	p, r := t.pool, t.request()
+	moves := ex.describeMoves(t)
 	defer ex.liftReservations(p)()
 	reason := ex.cluster.WhyNoFit(p.Name, t.Tenant(), r)
 	if reason.Code == work.WaitNoFeasibleHost {
@@ -79,6 +80,10 @@ func (ex *explainer) whyNoRoom(t *Task) cause {
 	if t.GathersGPUs() {
 		reason.Code = work.WaitOwnReservation
 		reason.Msg += "; GPUs are reserved for it as they become free" + ex.describeStart(t.Reservation())
+	}
+	if moves != "" {
+		reason.Msg = fmt.Sprintf("needs %s; %s", r, moves)
+		return cause{reason, byRunningTasks}
 	}
 	if until := ex.borrowersProtectedUntil(t); until > ex.now {
 		reason.Msg += "; it is within its guaranteed quota, but queue.min_runtime protects tasks in its way until " + until.Text()
