@@ -128,19 +128,22 @@ func (e *Endpoint) WorkerIgnoringTexts(model string) (task uint64) {
 // refuseWithoutGPUs refuses the requests that wait while every GPU for their model is out of service, unless an
 // autoscaler may add one. It runs every watchInterval.
 func (e *Endpoint) refuseWithoutGPUs() {
-	const patience = 20 * time.Second // A host may be joining.
+	const patience = 20 * time.Second // A host may be joining. This counts from the first request, not from each.
 	before := e.noGPUFor
 	e.noGPUFor = map[string]time.Duration{}
+	for class := range e.classes { // map order is irrelevant: the iterations are independent
+		if !e.Autoscaled && e.control.Shortage(class).Reason.Code == work.WaitNoFeasibleHost && !e.hasWorker(class) {
+			e.noGPUFor[class] = before[class] + watchInterval
+		}
+	}
 	for _, t := range e.tickets { // map order is irrelevant: the iterations are independent
-		if e.Autoscaled || t.worker != nil || t.arrival.IsLoadCommand || t.Model.WaitTimeout != "" {
+		if len(e.noGPUFor) == 0 || t.worker != nil || t.arrival.IsLoadCommand || t.Model.WaitTimeout != "" {
 			continue
 		}
-		class := t.Model.Class.String()
-		if why := e.control.Shortage(class).Reason; why.Code == work.WaitNoFeasibleHost && !e.hasWorker(class) {
-			if e.noGPUFor[class] = before[class] + watchInterval; before[class] >= patience {
-				e.failureByModel[t.arrival.Model] = why.Msg
-				t.refuseStart(why.Msg)
-			}
+		if class := t.Model.Class.String(); e.noGPUFor[class] > patience {
+			why := e.control.Shortage(class).Reason.Msg
+			e.failureByModel[t.arrival.Model] = why
+			t.refuseStart(why)
 		}
 	}
 }

@@ -175,7 +175,7 @@ func (s *Scheduler) shedLoad(m *model) {
 		}
 		m.shedsUntil = s.now.Add(m.TTFT)
 		s.refuse(r, work.CodeQueueFull.Reasonf("model %s is overloaded: with %d running and %d queued, this request would miss its TTFT limit of %s: "+
-			"try again later, raise --copies, or set --wait-timeout to queue instead",
+			"try again later",
 			m.Name, m.outstandingRequests-len(m.queue), len(m.queue), m.TTFT), m.TTFT)
 	}
 }

@@ -293,13 +293,13 @@ func (m *model) timeoutReason(waited time.Duration) work.Reason {
 		return m.brokenReason()
 	case m.class.hasUnplaceableModel && m.class.pool.hasPinned:
 		return work.CodeQueueFull.Reasonf("no GPU was free for model %s in %s, and pinned models or minimum copies keep theirs: "+
-			"add GPUs, lower their --copies, or restart them so that they leave room", m.Name, waited)
+			"try again later", m.Name, waited)
 	case m.Parallel > 0 &&
 		m.hasEngine(func(e *engine) bool { return e.State() == Awake && len(e.requests) >= m.Parallel }):
 		return work.CodeQueueFull.Reasonf(
-			"model %s was at its limit of %d concurrent requests for %s: try again later, or raise --parallel or --copies",
+			"model %s was at its limit of %d concurrent requests for %s: try again later",
 			m.Name, m.Parallel, waited)
 	}
-	return work.CodeQueueFull.Reasonf("no GPU was free for model %s in %s: try again later, or give the endpoint more GPUs",
+	return work.CodeQueueFull.Reasonf("no GPU was free for model %s in %s: try again later",
 		m.Name, waited)
 }

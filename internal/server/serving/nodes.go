@@ -112,7 +112,7 @@ func (o *Options) whyNoNode(m *endpoint.Model) string {
 	r := m.Class.Request
 	why := fmt.Sprintf("it needs %s, which no node of its pool has: change --gpus, or add such a node", r)
 	if isEmptyList(o.selectedHosts(r)) {
-		why = fmt.Sprintf("no GPU node matches its node selector %s: change --node-selector, or label a node", r.NodeSet)
+		why = fmt.Sprintf("no GPU node matches its node selector %s: change that selector, or label a node", r.NodeSet)
 	}
 	if o.isAutoscaled() {
 		why += "; while it is in use, an autoscaler is asked for one"
