@@ -179,6 +179,26 @@ func (a advisedPool) tryAllAdvice() {
 			_, _ = a.e.Explain(t.ID) // This must change no later decision.
 		}
 	}
+	a.tryGuarantee(state)
+}
+
+// tryGuarantee asks for a model worker, as a request does, and follows the advice that an admin gets if jobs are in its way.
+func (a advisedPool) tryGuarantee(state []byte) {
+	m := a.copyOf(state)
+	if m.e.pools.all[0].Floor == nil {
+		m.step(FloorSet{"p", &work.Floor{GPUs: 1, Needed: 1, Request: work.Request{GPUs: 1}}})
+	}
+	m.cancelAll((*Task).IsModelWorker)
+	worker := m.e.tasks[m.submit(*m.e.trialWorker("p", work.Request{GPUs: 1}).Spec, 99*time.Hour)]
+	jobs := m.e.JobsInTheWay(worker.ID)
+	if jobs.AdvisedGPUs == 0 {
+		return
+	}
+	a.met["remedy: "+string(remedy.GuaranteeModels)]++
+	m.step(SetTenant{work.Tenant{Name: work.ModelsTenant, GuaranteeGPUs: float64(jobs.AdvisedGPUs)}})
+	if m.pass(jobs.GuaranteeBy); worker.StartedAt == 0 {
+		a.t.Errorf("seed %d at %s: a guarantee was to start a worker by %s: %s", a.seed, a.now.Text(), jobs.GuaranteeBy.Text(), m.e.StateReason(worker).Msg)
+	}
 }
 
 func (a advisedPool) tryAdvice(adviser *Engine, t *Task, state []byte) {
@@ -238,7 +258,7 @@ func TestAdviceWorks(t *testing.T) {
 	}
 	t.Log(met)
 	delete(met, "cause: "+string(byNothing)) // It is rare, and the scheduler would do better without it.
-	const remedies, causes = 9, 9
+	const remedies, causes = 10, 9
 	if len(met) != remedies+causes {
 		t.Errorf("want %d kinds of remedy and %d of cause, and met %q", remedies, causes, slices.Sorted(maps.Keys(met)))
 	}

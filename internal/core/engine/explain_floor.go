@@ -32,7 +32,11 @@ func (pl *placer) describeOversized(t *Task) string {
 			outcome += "; only an admin's own jobs share a GPU with the models, unless an admin sets trust: true on pool " + t.pool.Name
 		}
 	}
-	return fmt.Sprintf("it does not fit beside the models' floor of %d GPU(s), and starts once the models are idle %s; %s",
+	condition := ""
+	if pl.floorBeside(t.pool, t.request(), false /* onlyUsable */) == len(pl.floorGPUs(t.pool)) {
+		condition = "while GPUs are out of service (gpupool gpus), "
+	}
+	return condition + fmt.Sprintf("it does not fit beside the models' floor of %d GPU(s), and starts once the models are idle %s; %s",
 		len(pl.floorGPUs(t.pool)), quiet, outcome)
 }
 

@@ -23,6 +23,24 @@ func (t *Task) mayPreemptAt(victim *Task) work.Time {
 	return min(victim.StartedAt, t.QueuedAt).Add(t.pool.MinRuntime)
 }
 
+// noteShieldedBorrowers sets borrowersShieldedUntil for a task within its guaranteed quota.
+func (pr *preemptor) noteShieldedBorrowers() {
+	if !pr.withinGuarantee {
+		return
+	}
+	t := pr.task
+	for _, l := range pr.leases.byKey { // map order is irrelevant: a maximum
+		if v := l.task; v.Loan == quotaLoan && v.pool == t.pool && v.Tenant() != t.Tenant() && l.runningSteadily() {
+			pr.borrowersShieldedUntil = max(pr.borrowersShieldedUntil, t.mayPreemptAt(v))
+		}
+	}
+}
+
+// goesAfterBorrowers reports whether a victim is spared for as long as tasks that were told that they borrow a quota are.
+func (pr *preemptor) goesAfterBorrowers(l *Lease) bool {
+	return (l.task.Loan == "" || l.task.Loan == excessLoan) && !pr.borrows(l)
+}
+
 // exemptFromHourlyLimitAt is when a task becomes exempt from the pool's hourly limit on preemptions. Without the
 // exemption, another tenant could defeat a guarantee by splitting its work into more tasks than the limit allows.
 func (t *Task) exemptFromHourlyLimitAt() work.Time {

@@ -94,12 +94,12 @@ func TestGuaranteeIsAdvisedOnlyIfItHelps(t *testing.T) {
 			l.job(1, c.job)
 			worker := l.worker()
 			jobs := l.e.JobsInTheWay(worker.ID)
-			if !jobs.Blocked || (jobs.GuaranteeGPUs > 0) != c.helps || (jobs.Until > 0) != (c.job.MaxRuntime > 0) {
+			if !jobs.Blocked || (jobs.AdvisedGPUs > 0) != c.helps || (jobs.Until > 0) != (c.job.MaxRuntime > 0) {
 				t.Fatalf("got %+v", jobs)
 			}
 			if c.helps {
-				l.step(SetTenant{work.Tenant{Name: work.ModelsTenant, GuaranteeGPUs: float64(jobs.GuaranteeGPUs)}})
-				if after := l.e.JobsInTheWay(worker.ID); after.Until != jobs.GuaranteeBy || after.GuaranteeGPUs > 0 {
+				l.step(SetTenant{work.Tenant{Name: work.ModelsTenant, GuaranteeGPUs: float64(jobs.AdvisedGPUs)}})
+				if after := l.e.JobsInTheWay(worker.ID); after.Until != jobs.GuaranteeBy || after.AdvisedGPUs > 0 {
 					t.Errorf("after following %+v: %+v", jobs, after)
 				}
 				l.pass(jobs.GuaranteeBy)
@@ -128,4 +128,16 @@ func TestGuaranteeWaitsForAMoveUntilItIsDue(t *testing.T) {
 	l.expect(work.StateRunning, spare)
 	l.pass(job.QueuedAt.Add(10*time.Minute + time.Second))
 	l.expect(work.StateRunning, job)
+}
+
+func TestBookingIsNotBlamedOnJobs(t *testing.T) {
+	l := newFloorLab(t, 1, work.Floor{})
+	l.step(Book{"a", "p", 1, l.now, time.Hour, "ann"})
+	l.says(l.e.JobsInTheWay(l.worker().ID).String(), "booked for jobs until "+l.e.Bookings()[0].To.Text())
+}
+
+func TestCordonIsNotBlamedOnTheFloor(t *testing.T) {
+	l := newFloorLab(t, 2, work.Floor{GPUs: 1, Needed: 1, Busy: true})
+	l.step(SetGPUVerdict{GPU: 0, Action: gpu.VerdictCordon})
+	l.says(l.e.DescribeOversized(l.job(1, work.Spec{})), "while GPUs are out of service")
 }

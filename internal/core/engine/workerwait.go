@@ -33,7 +33,7 @@ func (e *Engine) JobsInTheWay(worker work.TaskID) work.JobsInTheWay {
 	pr := e.rightsOf(t)
 	pr.withinGuarantee = true
 	if at, _ := pr.earliestStart(true /* workersLeave */); at < never && !j.EndsBy(at) && e.quota.CanGuarantee(t.Tenant(), 1000*gpus) {
-		j.GuaranteeGPUs, j.GuaranteeBy = gpus, at
+		j.AdvisedGPUs, j.GuaranteeBy = gpus, at
 	}
 	return j
 }
@@ -55,14 +55,31 @@ func (e *Engine) jobsInTheWay(t *Task) work.JobsInTheWay {
 	if !e.cluster.Feasible(t.pool.Name, t.request(), true /* onlyUsable */) {
 		return work.JobsInTheWay{}
 	}
-	switch at, preempts := e.rightsOf(t).earliestStart(true /* workersLeave */); {
+	at, preempts := e.rightsOf(t).earliestStart(true /* workersLeave */)
+	switch bookedUntil := e.placer.bookedUntil(t); {
 	case at <= e.now:
 		return work.JobsInTheWay{}
+	case bookedUntil < at:
+		return work.JobsInTheWay{Blocked: true, Until: bookedUntil, Booked: true}
 	case at == never || !preempts && e.pools.hasJobAhead(t):
 		return work.JobsInTheWay{Blocked: true}
 	default:
 		return work.JobsInTheWay{Blocked: true, Until: at, Preempts: preempts}
 	}
+}
+
+// bookedUntil is the end of the first booking in a worker's way, if nothing but bookings is. Otherwise it is never.
+func (pl *placer) bookedUntil(worker *Task) work.Time {
+	until := never
+	for _, b := range pl.bookings.All() {
+		if b.Pool == worker.pool.Name && !pl.mayUseBooked(worker, b) {
+			until = min(until, b.To)
+		}
+	}
+	if until == never || pl.cluster.Find(pl.query(worker)) == nil {
+		return never
+	}
+	return until
 }
 
 // hasJobAhead reports whether a queued job would get the next free GPUs before a worker.
@@ -87,6 +104,7 @@ func (pr *preemptor) earliestStart(workersLeave bool) (at work.Time, preempts bo
 	t := pr.task
 	leavesAt, byPreemption := map[*Lease]work.Time{}, map[work.Time]bool{}
 	hasJobs := false
+	pr.noteShieldedBorrowers()
 	for _, l := range pr.leases.byKey { // map order is irrelevant: the results are maps and a boolean
 		switch {
 		case pr.hostAt(l.Parts[0].Host).Pool != t.pool.Name:
@@ -102,8 +120,7 @@ func (pr *preemptor) earliestStart(workersLeave bool) (at work.Time, preempts bo
 	if !hasJobs && workersLeave && len(pr.placer.bookedGPUs(t)) == 0 {
 		return pr.now, false
 	}
-	times := append(slices.Collect(maps.Values(leavesAt)), pr.now)
-	slices.Sort(times)
+	times := append([]work.Time{pr.now}, slices.Sorted(maps.Values(leavesAt))...)
 	times = without(slices.Compact(times), never)
 
 	defer pr.reinstateReservations(t.pool, pr.suspendReservations(t.pool.Reservations))
@@ -141,5 +158,9 @@ func (pr *preemptor) preemptedBy(l *Lease) work.Time {
 	if !pr.hasClaimOn(v) || !pr.quotasAllow([]recall.Victim{victim}) {
 		return never
 	}
-	return max(pr.task.mayPreemptAt(v), pr.now).Add(pr.timeToVacate(v, work.MovePreempt))
+	at := max(pr.task.mayPreemptAt(v), pr.now)
+	if pr.goesAfterBorrowers(l) {
+		at = max(at, pr.borrowersShieldedUntil)
+	}
+	return at.Add(pr.timeToVacate(v, work.MovePreempt))
 }

@@ -75,10 +75,11 @@ type JobsInTheWay struct {
 	Blocked  bool
 	Until    Time // when the worker gets its GPUs; 0 if that is unknown
 	Preempts bool // Until is when a job that is protected now will have been preempted
+	Booked   bool // Until is when a booking ends
 
-	// With a guaranteed quota of GuaranteeGPUs, it would get them by GuaranteeBy. Both are 0 if that would be no sooner.
-	GuaranteeGPUs int
-	GuaranteeBy   Time
+	// With a guaranteed quota of AdvisedGPUs, it would get them by GuaranteeBy. Both are 0 if that would be no sooner.
+	AdvisedGPUs int
+	GuaranteeBy Time
 }
 
 // EndsBy reports whether no job is in the way, or none will be at some time.
@@ -89,6 +90,8 @@ func (j JobsInTheWay) String() string {
 	switch {
 	case j.Until == 0:
 		return "jobs that cannot be preempted for it are in the way, and their end is unknown"
+	case j.Booked:
+		return "the GPUs are booked for jobs until " + j.Until.Text()
 	case j.Preempts:
 		return "a job is in the way until " + j.Until.Text() + ", when its minimum run time and grace period end"
 	}

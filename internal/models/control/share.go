@@ -262,7 +262,7 @@ func (c *Controller) observe(ev schedule.Event) {
 // BestGuarantee returns the wait of a queued worker that a guaranteed quota would shorten most, or the zero value.
 func (c *Controller) BestGuarantee() (best work.JobsInTheWay) {
 	for _, name := range slices.Sorted(maps.Keys(c.classes)) {
-		if j := c.classes[name].jobs; j.GuaranteeGPUs > 0 && (best.GuaranteeGPUs == 0 || j.GuaranteeBy < best.GuaranteeBy) {
+		if j := c.classes[name].jobs; j.AdvisedGPUs > 0 && (best.AdvisedGPUs == 0 || j.GuaranteeBy < best.GuaranteeBy) {
 			best = j
 		}
 	}

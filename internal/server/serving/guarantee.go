@@ -13,13 +13,13 @@ import (
 // the role may set one.
 func (s *Serving) AdviseGuarantee(role work.Role) []string {
 	jobs := s.endpoint.BestGuarantee()
-	if jobs.GuaranteeGPUs == 0 {
+	if jobs.AdvisedGPUs == 0 {
 		return nil
 	}
 	inFile := slices.ContainsFunc(s.Loop.Tenants(query.Scope{Tenant: WorkerTenant}, ""), func(t apitype.Tenant) bool {
 		return t.Name == WorkerTenant && t.Configured
 	})
-	r := remedy.Remedy{Kind: remedy.GuaranteeModels, GPUs: jobs.GuaranteeGPUs, InFile: inFile}
+	r := remedy.Remedy{Kind: remedy.GuaranteeModels, GPUs: jobs.AdvisedGPUs, InFile: inFile}
 	how := r.For(remedy.Reader{Role: role, Kubernetes: s.Remote})
 	if how == "" {
 		return nil
