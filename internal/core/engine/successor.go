@@ -25,11 +25,22 @@ func (p *pool) replacesWorkers() bool {
 
 // workerMilliWith is what the workers of a queued worker's pool will hold once it has started, without the replaced ones.
 func (ps *poolStore) workerMilliWith(t *Task) int {
-	milli := t.pool.workerMilli
+	var gone []*Lease
 	for _, id := range t.pool.Floor.ReplacedWorkers {
-		w := ps.tasks[id]
-		if w != nil && w.lease != nil && !ps.borrows(w.lease) && ps.hostAt(w.lease.Parts[0].Host).Up {
-			milli -= work.TotalMilli(w.lease.heldParts())
+		if w := ps.tasks[id]; w != nil && w.lease != nil {
+			gone = append(gone, w.lease)
+		}
+	}
+	for _, g := range ps.cluster.GPUs { // A broken GPU can take long to be freed, after its worker has ended.
+		if !g.Removed() && g.Health.OutOfService() {
+			gone = append(gone, slices.DeleteFunc(ps.leasesOnGPU(g.Number), func(l *Lease) bool { return !l.Closing })...)
+		}
+	}
+	milli := t.pool.workerMilli
+	for i, l := range gone {
+		isCounted := l.task.IsModelWorker() && l.task.pool == t.pool && !ps.borrows(l) && ps.hostAt(l.Parts[0].Host).Up
+		if isCounted && !slices.Contains(gone[:i], l) {
+			milli -= work.TotalMilli(l.heldParts())
 		}
 	}
 	return milli + ps.pendingDemand(t).Milli + ps.minMilli(t)
@@ -58,10 +69,17 @@ func (pe *preemption) mayBeDownFor(successor *Task, host int) bool {
 		slices.ContainsFunc(pe.leases.onHost[host], (*Lease).isReplaced)
 }
 
-// WasPreempted reports whether a worker lost its GPUs to another task's right, and not to a fault or a drain.
-func (e *Engine) WasPreempted(worker work.TaskID) bool {
+// WasDismissed reports whether a worker was preempted or cancelled, and so not lost to a fault or a drain.
+func (e *Engine) WasDismissed(worker work.TaskID) bool {
 	t := e.tasks[worker]
-	return t != nil && t.Reason.Code == work.Preempted
+	if t == nil {
+		return false
+	}
+	why := t.Reason
+	if t.lease != nil {
+		why = t.lease.Reason
+	}
+	return why.Code == work.Preempted || why.Code == work.Cancelled
 }
 
 // YieldsToModels reports whether a running task must be warned that a successor may preempt it.

@@ -141,3 +141,18 @@ func TestCordonIsNotBlamedOnTheFloor(t *testing.T) {
 	l.step(SetGPUVerdict{GPU: 0, Action: gpu.VerdictCordon})
 	l.says(l.e.DescribeOversized(l.job(1, work.Spec{})), "while GPUs are out of service")
 }
+
+func TestWorkerOnABrokenGPUHasNoPlaceInTheFloor(t *testing.T) {
+	l := newFloorLab(t, 2, work.Floor{GPUs: 1, Needed: 1, HadMilli: 1000})
+	old := l.worker()
+	l.job(1, work.Spec{CheckpointInterval: time.Minute})
+	l.slowStops = true
+	broken := Verdict{GPUID: l.e.gpuAt(old.lease.Parts[0].Slices[0].GPU).ID, Action: gpu.VerdictBroken}
+	inv := Inventory{Site: "test", Hosts: []gpu.HostInfo{l.e.hostAt(0).Info}, Verdicts: []Verdict{broken}}
+	for _, lease := range l.e.leases.sorted() {
+		inv.Parts = append(inv.Parts, ObservedPart{inv.Hosts[0].Name, lease.owner(0)})
+	}
+	l.step(inv)
+	l.expect(work.Yielding, old)
+	l.says(l.e.JobsInTheWay(l.worker().ID).String(), "minimum run time")
+}

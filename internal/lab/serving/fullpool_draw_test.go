@@ -160,8 +160,8 @@ func (f *fullPool) submitJob(at time.Duration, gpus int, consent float64, longes
 func (f *fullPool) Workers() []control.Worker {
 	all := f.pool.Workers()
 	for i, w := range all {
-		all[i].Missing = f.missing[w.ID] && w.Running
-		f.missing[w.ID] = all[i].Missing
+		f.missing[w.ID] = f.missing[w.ID] && w.Running
+		all[i].Missing = w.Missing || f.missing[w.ID]
 	}
 	return all
 }

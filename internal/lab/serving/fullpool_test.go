@@ -114,7 +114,7 @@ func (w *fullPoolWatch) isSuccessor(worker *engine.Task, countsRollouts bool) bo
 	for _, x := range w.reader.Workers(w.workerIDs) {
 		isOld := func(u *upset) bool { return u.kind == "image" && slices.Contains(u.workers, x.ID) }
 		switch {
-		case !x.HoldsResources || w.missing[x.ID] || w.workers[x.ID] != nil && w.workers[x.ID].Cordoned:
+		case !x.HoldsResources || x.State == work.Yielding || w.missing[x.ID] || w.workers[x.ID] != nil && w.workers[x.ID].Cordoned:
 		case countsRollouts && slices.ContainsFunc(w.upsets, isOld):
 			outdated += len(x.Part.Slices)
 		default:

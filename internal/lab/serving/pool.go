@@ -195,7 +195,7 @@ func (p *pool) Workers() (all []control.Worker) {
 			p.workerIDs = append(p.workerIDs, w.ID)
 			hasHost := p.hostReadyAt[w.Part.Host] <= p.now // Until then it would be queued.
 			all = append(all, control.Worker{
-				ID: w.ID, Class: w.Spec.Name, Failed: failed, Reason: w.Reason,
+				ID: w.ID, Class: w.Spec.Name, Failed: failed, Reason: w.Reason, Missing: w.LostGPU,
 				Starting: w.HoldsResources && hasHost, Running: w.State == work.StateRunning && hasHost,
 			})
 		}

@@ -88,6 +88,11 @@ func (c *Controller) PoolChanged() { c.stale = true }
 
 // apply passes an event to the scheduler, and notes what it and the commands mean for provisioning.
 func (c *Controller) apply(ev schedule.Event) {
+	if exit, ok := ev.(schedule.WorkerExited); ok && c.Sharing != nil && !c.leaving[exit.Worker] && c.Sharing.WasDismissed(exit.Worker) {
+		c.giveUp(exit.Worker)
+		exit.Dismissed = true
+		ev = exit
+	}
 	c.observe(ev)
 	switch ev := ev.(type) {
 	case schedule.WorkerUpdated:

@@ -39,7 +39,7 @@ type Worker struct {
 	Starting bool // it has its GPUs
 	Running  bool
 	Failed   bool
-	Missing  bool        // it keeps its GPUs, but does not answer, so another must do its work
+	Missing  bool        // it keeps its GPUs, but they have failed or it does not answer, so another must do its work
 	Reason   work.Reason // why it is not running
 
 	// StartFailure is why it was queued again after it had got its GPUs, as a pod is whose image cannot be pulled.
@@ -95,16 +95,7 @@ func (c *Controller) Shortage(name string) Shortage { return c.class(name).Short
 
 func (c *Controller) provisionAll() {
 	c.stale, c.retryAt = false, 0
-	var workers []Worker
-	c.missing = nil
-	for _, w := range c.pool.Workers() {
-		c.class(w.Class) // Its model may have been removed while no server ran. Its class then wants no worker.
-		if w.Missing {
-			c.missing = append(c.missing, w)
-		} else {
-			workers = append(workers, w)
-		}
-	}
+	workers := c.listWorkers()
 	for _, name := range slices.Sorted(maps.Keys(c.classes)) {
 		cl := c.classes[name]
 		c.provision(name, cl, workers)
@@ -120,6 +111,25 @@ func (c *Controller) provisionAll() {
 			c.apply(schedule.ClassBlocked{Class: name, Blocked: blocked})
 		}
 	}
+}
+
+// listWorkers notes the missing workers, and returns the others. One that was missing and is queued again comes last, so
+// that it is cancelled instead of its successor.
+func (c *Controller) listWorkers() (workers []Worker) {
+	var missing, returned []Worker
+	for _, w := range c.pool.Workers() {
+		c.class(w.Class) // Its model may have been removed while no server ran. Its class then wants no worker.
+		switch wasMissing := slices.ContainsFunc(c.missing, func(x Worker) bool { return x.ID == w.ID }); {
+		case w.Missing:
+			missing = append(missing, w)
+		case wasMissing && !w.Failed:
+			returned = append(returned, w)
+		default:
+			workers = append(workers, w)
+		}
+	}
+	c.missing = missing
+	return append(workers, returned...)
 }
 
 // provision submits workers one at a time until a class has as many as it needs, and cancels queued ones beyond that.

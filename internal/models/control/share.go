@@ -22,7 +22,7 @@ type Sharing interface {
 	Reclaim(pool string, idle []work.TaskID) []work.Reclaim
 	HasSpareGPUs(pool string, r work.Request) bool
 	JobsInTheWay(worker work.TaskID) work.JobsInTheWay
-	WasPreempted(worker work.TaskID) bool
+	WasDismissed(worker work.TaskID) bool
 }
 
 const (
@@ -245,7 +245,7 @@ func (c *Controller) observe(ev schedule.Event) {
 	case schedule.WorkerPreempted:
 		if cl := c.classOf[ev.Worker]; cl != nil && !c.leaving[ev.Worker] {
 			cl.spareIsSlow = true
-			if c.Sharing != nil && c.Sharing.WasPreempted(ev.Worker) {
+			if c.Sharing != nil && c.Sharing.WasDismissed(ev.Worker) {
 				c.giveUp(ev.Worker)
 			}
 		}

@@ -22,13 +22,14 @@ type sharedPool struct {
 	floors                   map[string]*work.Floor
 	wanted                   []work.TaskID // the workers whose GPUs a queued task may have
 	coreBusy, spare, inSight bool
+	dismissed                bool
 }
 
 func (p *sharedPool) Floor(pool string) (*work.Floor, bool)  { return p.floors[pool], !p.coreBusy }
 func (p *sharedPool) PoolsWithFloor() []string               { return slices.Sorted(maps.Keys(p.floors)) }
 func (p *sharedPool) SetFloor(pool string, f *work.Floor)    { p.floors[pool] = f }
 func (p *sharedPool) HasSpareGPUs(string, work.Request) bool { return p.spare }
-func (p *sharedPool) WasPreempted(work.TaskID) bool          { return true }
+func (p *sharedPool) WasDismissed(work.TaskID) bool          { return p.dismissed }
 
 func (p *sharedPool) JobsInTheWay(work.TaskID) work.JobsInTheWay {
 	return work.JobsInTheWay{Blocked: !p.inSight}

@@ -15,10 +15,12 @@ func TestOnlyWhatWasLostMayBeRegained(t *testing.T) {
 	}{
 		"lost":      {nil, 1000},
 		"preempted": {schedule.WorkerPreempted{Worker: 1}, 0},
+		"cancelled": {nil, 0},
 		"reclaimed": {schedule.DrainWorker{Worker: 1}, 0},
 	} {
 		p := newSharedPool(nil)
 		p.serveOne()
+		p.dismissed = how == "preempted" || how == "cancelled"
 		p.step(c.ev, schedule.WorkerExited{Worker: 1})
 		unittest.Equal(t, how, p.floors[""].HadMilli, c.want)
 		unittest.Equal(t, how+", after a restart", newSharedPool(p.floors).floors[""].HadMilli, c.want)
@@ -40,4 +42,17 @@ func TestFailingSuccessorLosesItsRights(t *testing.T) {
 	p.step(nil)
 	unittest.Equal(t, "at the next attempt", p.floors[""].ReplacedWorkers, []work.TaskID{1})
 	unittest.Equal(t, "what that may preempt for", p.floors[""].HadMilli, 0)
+}
+
+func TestSuccessorDoesNotWaitForAWorkerOnABrokenGPUToEnd(t *testing.T) {
+	p := newSharedPool(nil)
+	p.serveOne()
+	p.workers = []Worker{{ID: 1, Class: "1", Starting: true, Missing: true}}
+	p.c.PoolChanged()
+	p.step(schedule.WorkerExited{Worker: 1})
+	unittest.Equal(t, "at once", p.calls, []string{"submit 1"})
+	p.workers = []Worker{{ID: 1, Class: "1"}, {ID: 2, Class: "1", Starting: true}}
+	p.c.Submitted(p.now, "1", nil)
+	p.step(nil)
+	unittest.Equal(t, "once it is requeued", p.calls, []string{"submit 1", "cancel 1"})
 }

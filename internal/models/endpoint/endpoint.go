@@ -51,6 +51,7 @@ type Task struct {
 	StartFailure string // see control.Worker
 
 	Host      string
+	LostGPU   bool     // it is being stopped because one of its GPUs has failed
 	Cordoned  bool     // it is being emptied
 	Draining  bool     // it must end, even if its models have nowhere to go
 	NodeLost  bool     // Kubernetes has lost contact with its node, and will evict it

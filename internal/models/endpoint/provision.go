@@ -33,7 +33,7 @@ func (p controlledPool) Workers() (all []control.Worker) {
 			t.Running = t.Running && (l.registered || !p.fresh[l.workerID()] || !p.Autoscaled)
 		}
 		all = append(all, control.Worker{
-			StartFailure: t.StartFailure, Missing: l != nil && l.isMissing(),
+			StartFailure: t.StartFailure, Missing: t.LostGPU || l != nil && l.isMissing(),
 			ID: t.ID.TaskID(), Class: t.Class, Starting: t.Starting, Running: t.Running, Failed: t.FailedAt != 0, Reason: t.Reason,
 		})
 	}

@@ -163,6 +163,8 @@ type (
 	WorkerExited struct {
 		Worker  WorkerID
 		Failure string // set if it has only become unreachable, and may be added again
+
+		Dismissed bool // it was preempted or cancelled, so it is not replaced until a request comes
 	}
 
 	// DrainWorker asks for a worker to be released once its requests have finished.

@@ -144,7 +144,7 @@ func (s *Scheduler) removeWorker(ev WorkerExited) {
 	if w == nil {
 		return
 	}
-	isMissed := w.hasEngine(isLastReplicaInUse(s.now))
+	isMissed := !ev.Dismissed && w.hasEngine(isLastReplicaInUse(s.now))
 	for _, e := range slices.Clone(w.engines) {
 		s.removeEngine(e, cmp.Or(e.retirement, w.exit.reason, because(Failed, "%s", cmp.Or(ev.Failure, "its worker ended"))))
 	}

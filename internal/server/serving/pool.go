@@ -115,6 +115,7 @@ func (p *workerPool) Tasks() (all []endpoint.Task, changed <-chan struct{}) {
 		locate(&task, w)
 		task.NodeLost = task.Running && p.opts.Pods != nil && p.opts.Pods.IsUnreachable(task.Host)
 		task.Draining = w.Draining
+		task.LostGPU = w.LostGPU
 		task.Cordoned = w.Draining || p.opts.Pods != nil && p.opts.Pods.IsCordoned(task.Host)
 		switch w.State {
 		case work.Queued:

@@ -88,6 +88,7 @@ type Worker struct {
 	GPUs   []sizing.GPU
 
 	Draining     bool   // one of its GPUs is being drained
+	LostGPU      bool   // it is being stopped because one of its GPUs has failed
 	StartFailure string // why it is queued again, if its allocation failed
 }
 
@@ -109,6 +110,7 @@ func (r Reader) Workers(ids []work.TaskID) (workers []Worker) {
 		}
 		if l := t.Lease(); l != nil && len(l.Parts) > 0 {
 			w.Part = st.sitePart(t, l.Parts[0])
+			w.LostGPU = l.Reason.Code == work.GPUFailed && l.NextState == work.Queued
 		}
 		for _, s := range w.Part.Slices {
 			if m := st.Cluster().Geometry(s.GPU).Model; w.GPUs == nil || m.MemoryMiB < w.GPU.MemoryMiB {

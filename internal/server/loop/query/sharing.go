@@ -48,8 +48,8 @@ func (r Reader) Leftover(pool string, whole work.Request, minMiB int64) work.Req
 	return r.state.Leftover(pool, whole, minMiB)
 }
 
-// WasPreempted is engine.Engine.WasPreempted.
-func (r Reader) WasPreempted(worker work.TaskID) bool {
+// WasDismissed is engine.Engine.WasDismissed.
+func (r Reader) WasDismissed(worker work.TaskID) bool {
 	defer r.lock().Unlock()
-	return r.state.WasPreempted(worker)
+	return r.state.WasDismissed(worker)
 }
