@@ -22,9 +22,11 @@ TARGETS   ?=
 # The Kubernetes tests mostly wait, so more of them run at once than there are cores.
 TEST_KUBERNETES := GPUPOOL_TARGET=test-kubernetes go test -count 1 -timeout 60m -parallel 6 -v
 
+##@ Users
+
 .PHONY: help
 help: ## list the targets
-	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-22s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' '/^##@ / {print gap substr($$0, 5); gap = "\n"} /^[a-z-]+:.*## / {printf "  make %-22s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
 .PHONY: build
 build: setup ## build bin/gpupool
@@ -35,10 +37,6 @@ build: setup ## build bin/gpupool
 		"warning: this binary has no GPU support (NVML). It works as a client and with fake GPUs, but cannot use real ones." \
 		"For those, build it on Linux with a C compiler: sudo apt-get install gcc libc6-dev (RHEL: sudo dnf install gcc), then make build"
 
-.PHONY: release
-release: setup ## build archives, .deb, .rpm, images and the Helm chart into bin/release
-	@VERSION='$(VERSION)' PLATFORMS='$(PLATFORMS)' ./scripts/release.sh
-
 .PHONY: demo
 demo: build ## serve real models and queue real processes on fake GPUs
 	@./scripts/demo.sh
@@ -47,21 +45,39 @@ demo: build ## serve real models and queue real processes on fake GPUs
 test: setup-tests ## run the short tests, and list the skipped ones (3 min)
 	@./scripts/test.sh -short
 
+.PHONY: clean
+clean: ## remove build outputs
+	@rm -rf bin coverage* junit*.xml
+
+##@ Contributors: everyday work
+
 .PHONY: test-long
 test-long: setup-long ## run race, property-based, fault, failover and browser tests (30 min)
 	@./scripts/test.sh
 
-.PHONY: test-all
-test-all: ## run every test target and summarise; resumable (hours)
-	@./scripts/test-all.sh $(TARGETS)
+.PHONY: lint
+lint: setup ## golangci-lint (with go vet), ruff, mypy, eslint, and the architecture tests
+	@$(TOOL) golangci-lint run --allow-parallel-runners ./... ./testdata/nvml
+	@./scripts/lint-scripts.sh
+	@go test -timeout 60m ./internal/archtest # CI runs this at the lowest priority
+
+.PHONY: bench
+bench: setup ## run the benchmarks (PKG=./internal/core/engine BENCH=Step to choose)
+	@go test -run '^$$' -bench '$(BENCH)' -benchmem $(PKG)
+
+.PHONY: fuzz
+fuzz: setup ## fuzz every target in the tree for FUZZTIME (60s) each
+	@FUZZTIME=$(FUZZTIME) ./scripts/fuzz.sh $(PKG)
+
+.PHONY: mocks
+mocks: setup-tests ## build mocks of NVML and libcuda into bin/mock and bin/mock-cuda
+	@./testdata/nvml/build.sh bin/mock && ./testdata/cuda/build.sh bin/mock-cuda
+
+##@ Contributors: after changing an integration
 
 .PHONY: test-ray
 test-ray: setup-tests ## test Ray under crashes and partitions, and its oldest version (30 min)
 	@GPUPOOL_TARGET=test-ray go test -count 1 -timeout 90m -v -skip '$(value GPUPOOL_TEST_SKIP)' ./test/e2e/ray
-
-.PHONY: chaos-models
-chaos-models: setup-tests ## kill engines, workers, clients and the server 100 times under load
-	@GPUPOOL_TARGET=chaos-models go test -count 1 -timeout 90m -v -run '^TestModelsChaos$$' ./test/e2e/models
 
 .PHONY: test-vllm
 test-vllm: setup ## test against the real vLLM on a CPU (installs 15 GB)
@@ -89,22 +105,6 @@ test-operators: setup-kubernetes ## test with real job operators, Karpenter and 
 	@./scripts/controlplane.sh upstream karpenter
 	@GPUPOOL_TARGET=test-operators go test -count 1 -timeout 60m -parallel 4 -v -run '^TestUpstream' ./test/e2e/kubernetes
 
-.PHONY: check-headline
-check-headline: setup ## compare model serving with its simulation (80 min on an idle machine)
-	@GPUPOOL_TARGET=check-headline go test -count 1 -timeout 2h -v -run '^TestHeadline' ./test/e2e/models
-
-.PHONY: check-scoreboard
-check-scoreboard: setup ## check every seed of every simulated row and baseline against its recording (1 h)
-	@GPUPOOL_TARGET=check-scoreboard GOGC=300 go test -count 1 -timeout 4h -v -run '^(TestScoreboard|TestBaselines)$$' ./internal/lab/serving
-
-.PHONY: check-endpoint
-check-endpoint: setup-tests ## compare the endpoint with nginx 100 times, and send a batch of 5,000 (35 min, as root)
-	@GPUPOOL_TARGET=check-endpoint go test -count 1 -timeout 1h -parallel 4 -v -run '^TestSameAsNginx|^TestBatchBesidePeople$$|^TestThousandModels$$' ./test/e2e/models
-
-.PHONY: chaos-kubernetes
-chaos-kubernetes: setup-kubernetes ## kill gpupool, the API server, etcd and a node 100 times while Jobs run
-	@GPUPOOL_STORM_FAULTS=100 $(TEST_KUBERNETES) -run '^TestKubernetesChaos' ./test/e2e/kubernetes
-
 .PHONY: test-lightning
 test-lightning: setup-lightning ## preempt and resume real PyTorch Lightning (downloads 350 MB or more)
 	@GPUPOOL_TARGET=test-lightning go test -count 1 -timeout 20m -v -run '^TestLightning' ./test/e2e/local ./test/e2e/kubernetes
@@ -123,35 +123,43 @@ test-login: setup-tests ## test CLI and browser login with a real Keycloak (need
 	@./scripts/setup-keycloak.sh
 	@GPUPOOL_TARGET=test-login go test -count 1 -timeout 30m -v -run '^TestKeycloak$$' ./test/e2e/auth
 
-.PHONY: fresh
-fresh: ## run make demo and make test on a bare Debian (root only)
-	@./scripts/fresh.sh
+##@ Maintainers: before a release
+
+.PHONY: test-all
+test-all: ## run every test target and summarise; resumable (hours)
+	@./scripts/test-all.sh $(TARGETS)
+
+.PHONY: check-headline
+check-headline: setup ## compare model serving with its simulation (80 min on an idle machine)
+	@GPUPOOL_TARGET=check-headline go test -count 1 -timeout 2h -v -run '^TestHeadline' ./test/e2e/models
+
+.PHONY: check-scoreboard
+check-scoreboard: setup ## check every seed of every simulated row and baseline against its recording (1 h)
+	@GPUPOOL_TARGET=check-scoreboard GOGC=300 go test -count 1 -timeout 4h -v -run '^(TestScoreboard|TestBaselines)$$' ./internal/lab/serving
+
+.PHONY: check-endpoint
+check-endpoint: setup-tests ## compare the endpoint with nginx 100 times, and send a batch of 5,000 (35 min, as root)
+	@GPUPOOL_TARGET=check-endpoint go test -count 1 -timeout 1h -parallel 4 -v -run '^TestSameAsNginx|^TestBatchBesidePeople$$|^TestThousandModels$$' ./test/e2e/models
+
+.PHONY: chaos-models
+chaos-models: setup-tests ## kill engines, workers, clients and the server 100 times under load
+	@GPUPOOL_TARGET=chaos-models go test -count 1 -timeout 90m -v -run '^TestModelsChaos$$' ./test/e2e/models
+
+.PHONY: chaos-kubernetes
+chaos-kubernetes: setup-kubernetes ## kill gpupool, the API server, etcd and a node 100 times while Jobs run
+	@GPUPOOL_STORM_FAULTS=100 $(TEST_KUBERNETES) -run '^TestKubernetesChaos' ./test/e2e/kubernetes
 
 .PHONY: storm-real
 storm-real: setup-tests ## inject 100 faults into three servers and a replicated Redis (15 min)
 	@GPUPOOL_STORM_FAULTS=100 go test -count 1 -timeout 60m -v -run '^TestRealStorm$$' ./test/e2e/recovery
 
-.PHONY: lint
-lint: setup ## golangci-lint (with go vet), ruff, mypy, eslint, and the architecture tests
-	@$(TOOL) golangci-lint run --allow-parallel-runners ./... ./testdata/nvml
-	@./scripts/lint-scripts.sh
-	@go test -timeout 60m ./internal/archtest # CI runs this at the lowest priority
+.PHONY: fresh
+fresh: ## run make demo and make test on a bare Debian (root only)
+	@./scripts/fresh.sh
 
-.PHONY: bench
-bench: setup ## run the benchmarks (PKG=./internal/core/engine BENCH=Step to choose)
-	@go test -run '^$$' -bench '$(BENCH)' -benchmem $(PKG)
-
-.PHONY: fuzz
-fuzz: setup ## fuzz every target in the tree for FUZZTIME (60s) each
-	@FUZZTIME=$(FUZZTIME) ./scripts/fuzz.sh $(PKG)
-
-.PHONY: clean
-clean: ## remove build outputs
-	@rm -rf bin coverage* junit*.xml
-
-.PHONY: mocks
-mocks: setup-tests ## build mocks of NVML and libcuda into bin/mock and bin/mock-cuda
-	@./testdata/nvml/build.sh bin/mock && ./testdata/cuda/build.sh bin/mock-cuda
+.PHONY: release
+release: setup ## build archives, .deb, .rpm, images and the Helm chart into bin/release
+	@VERSION='$(VERSION)' PLATFORMS='$(PLATFORMS)' ./scripts/release.sh
 
 # Prerequisites of the other targets. They are silent and fast when nothing is missing.
 .PHONY: setup setup-tests setup-long setup-kubernetes setup-lightning
