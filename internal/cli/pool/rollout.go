@@ -39,7 +39,7 @@ func (a *app) rolloutCmd() *cobra.Command {
 	c.Long = `Changes the mode of pools, or of tenants in one pool, one at a time. Each step is measured for a
 baseline period in the old mode and a trial period in the new one. If tasks wait longer or fail
 more often than allowed, or the pool's guard falls back to static, every change is rolled back.
-See docs/rollout.md.`
+See docs/idle.md.`
 	return c
 }
 
