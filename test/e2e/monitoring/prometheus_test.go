@@ -285,7 +285,7 @@ func (s *monitoredServer) allFired() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, m := range regexp.MustCompile(`- alert: (\w+)`).FindAllStringSubmatch(string(rules), -1) {
-		if !s.everFired[m[1]] && !strings.Contains(modelAlerts+jobsAlert, m[1]) {
+		if !s.everFired[m[1]] && !strings.Contains(modelAlerts, m[1]) && m[1] != jobsAlert {
 			s.T.Errorf("alert %s never fired in this test", m[1])
 		}
 	}

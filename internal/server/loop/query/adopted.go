@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"math"
 	"slices"
+	"strings"
 
 	"github.com/gpupool/gpupool/internal/core/engine"
 	"github.com/gpupool/gpupool/internal/core/work"
@@ -85,9 +86,7 @@ func (r Reader) PendingReasons(ids []work.TaskID) map[work.TaskID]string {
 		if at := explanation.Start.Likely; at != 0 && at != math.MaxInt64 { // The estimate is known and finite.
 			text += "; expected to start at " + at.Std().Format("15:04 MST on 2 January")
 		}
-		for _, option := range explanation.Options.For(work.RoleTenant) {
-			text += "; " + option
-		}
+		text = strings.Join(append([]string{text}, explanation.Options.For(work.RoleTenant)...), "; ")
 		out[id] = text
 	}
 	return out
