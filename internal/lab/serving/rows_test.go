@@ -75,11 +75,9 @@ func allRows() []row {
 	once.CopyOnce, pods.Pods, slow.Switch = true, true, cost.MeasuredSwitch
 	slowOnce := slow
 	slowOnce.CopyOnce = true
-	copyOnce := server("even", 4, 0, even(once))
-	copyOnce.Target = 0.94 // Seed 2 misses the goal: four of the largest models start on one GPU, and have no room to move.
 	all := []row{
 		smallTraceRow(),
-		copyOnce,
+		server("even", 5, 0, even(once)),
 		server("stock-even", 5, 0, even(stock)),
 		server("spare", 16, 0, even(stock)),
 		server("pods", 5, 0, even(pods)),
