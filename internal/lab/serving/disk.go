@@ -103,6 +103,7 @@ func (cl *cluster) takeOver(c schedule.SetEngineState, wake time.Duration) {
 	w.engines[c.EngineName] = e
 	e.startCmd.EngineName, e.spec = c.EngineName, &cl.traffic.Models[parseNumericName(c.EngineName)]
 	e.cache.host = prefixCache{}
+	e.trial = pauseTrial{}
 	cl.transition(e, phase.Stopped)
 	cl.transition(e, phase.Reloading)
 	e.gpuMiB = e.spec.Memory.BaseMiB() + e.startCmd.KVMiB
