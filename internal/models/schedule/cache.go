@@ -67,7 +67,7 @@ func (s *planner) newEngine(gpus slot, m *model, replaces *engine) *engine {
 		cmp.Or(m.maxKVMiB, footprintMiB), // the limit learned from running out of memory, if any
 		max(cmp.Or(memory.TokensMiB(memory.MaxTokens), footprintMiB), e.kvMiB), // the most that the engine would use, if known
 	))
-	if s.isSmallSetUp(e) {
+	if s.isSmallSetUp() {
 		e.trimMargin()
 	}
 
@@ -82,37 +82,23 @@ func (s *planner) newEngine(gpus slot, m *model, replaces *engine) *engine {
 	return e
 }
 
-// isSmallSetUp reports whether an engine is one of a few models on an owned GPU of a workstation's size. Replicas and
-// split models are signs of a server, whose load would soon need a restart for a larger cache.
-func (s *planner) isSmallSetUp(e *engine) bool {
-	return s.hasFewModels() && e.worker.DeviceMiB <= maxWorkstationGPUMiB && !slices.ContainsFunc(s.sortedModels, (*model).needsSeveralGPUs)
+// isSmallSetUp reports whether a few models share owned GPUs. Replicas and split models are signs of a server, whose load
+// would soon need a restart for a larger cache.
+func (s *planner) isSmallSetUp() bool {
+	return !s.cfg.Autoscaled && len(s.sortedModels) <= fewModels && !slices.ContainsFunc(s.sortedModels, (*model).needsSeveralGPUs)
 }
 
 func (m *model) needsSeveralGPUs() bool { return m.MaxReplicas > 1 || m.class.gpuCount() > 1 }
 
-func (s *planner) hasFewModels() bool {
-	return !s.cfg.Autoscaled && len(s.sortedModels) <= 1+cost.SeveralSleepers
-}
-
 // footprintBesideSleepers is the most that a new engine may take while models may yet be added. Only a restart takes a
-// KV cache back, so spare memory is left for sleepers until requests have waited for it. Outside small set-ups, the
-// first model leaves room for one, or for several if its context fills the rest, as one does that was cut for them.
+// KV cache back, so spare memory is left for sleepers until requests have waited for it.
 func (s *planner) footprintBesideSleepers(e *engine) int64 {
 	m, capacity := e.model, e.worker.capacity()
-	if !s.hasFewModels() || !m.Memory.CanSleep || m.outgrewCache || m.Memory.DeclaredShare == 1 {
+	if !s.isSmallSetUp() || !m.Memory.CanSleep || m.outgrewCache || m.Memory.DeclaredShare == 1 {
 		return capacity
 	}
-	minMiB, neededMiB := e.footprints()
-	limit := capacity - cost.SeveralSleepers*m.Memory.AsleepMiB()
-	contextFillsGPU := minMiB+m.Memory.AsleepMiB() > limit
-	isOnlyModel := len(s.sortedModels) == 1 && !m.needsSeveralGPUs()
-	switch {
-	case s.isSmallSetUp(e) || isOnlyModel && contextFillsGPU:
-		return max(limit, neededMiB)
-	case isOnlyModel:
-		return max(capacity-cost.AsleepOverheadMiB, neededMiB)
-	}
-	return capacity
+	_, neededMiB := e.footprints()
+	return max(capacity-cost.SeveralSleepers*m.Memory.AsleepMiB(), neededMiB)
 }
 
 // trimMargin gives up as much of the margin on an unmeasured estimate as lets all neighbours sleep. None of them must be

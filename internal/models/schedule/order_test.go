@@ -73,9 +73,10 @@ func (w *workstation) starts(model string) (n int) {
 	return n
 }
 
-// drawCatalogue draws two to five models, each of which can be awake while the others of its GPU sleep.
+// drawCatalogue draws two to five models for one GPU, and up to eight for two. Each can be awake while
+// the others of its GPU sleep.
 func drawCatalogue(rng *rand.Rand, gpus int, deviceMiB int64) (all []truth) {
-	n := 2 + rng.IntN(4)
+	n := min(2+rng.IntN(1+3*gpus), int(deviceMiB/3072)) // More would leave no model room to wake.
 	roomMiB := cost.Usable(deviceMiB) - int64(n-gpus)*cost.AsleepOverheadMiB
 	for len(all) < n {
 		m := vllmOf(string(rune('a'+len(all))), 1024+rng.Int64N(deviceMiB), (8+rng.IntN(25))<<10)
@@ -133,7 +134,7 @@ func TestOrderOfAddingDoesNotMatter(t *testing.T) {
 	for seed := range uint64(draws) {
 		rng := rand.New(rand.NewPCG(seed, 107))
 		gpus := 1 + int(seed%2)
-		deviceMiB := []int64{16376, 24564, 24564, 32607, 46068}[rng.IntN(5)]
+		deviceMiB := []int64{16376, 24564, 24564, 32607, 46068, 81559, 143771}[rng.IntN(7)]
 		catalogue := drawCatalogue(rng, gpus, deviceMiB)
 		for range orders {
 			w := newWorkstation(gpus, deviceMiB)
