@@ -39,6 +39,9 @@ func watchInvariants(p *pool) *invariants {
 
 func (v *invariants) Step(now work.Time, ev schedule.Event) []schedule.Command {
 	out := v.scheduler.Step(now, ev)
+	if err := v.pool.control.Fault(); err != nil {
+		v.violation = cmp.Or(v.violation, err.Error())
+	}
 	for _, c := range out {
 		if x, ok := c.(schedule.SetDesiredWorkers); ok {
 			v.desired[x.Class] = x.Workers

@@ -59,6 +59,9 @@ func (r row) measure(t *testing.T, seed uint64) result {
 	p := newPool(traffic, r.GPUs, c, r.objectives())
 	commands := watchCommands(p)
 	s, needed := p.runWithNeed()
+	if err := p.control.Fault(); err != nil {
+		t.Error(err)
+	}
 	got := newResult(r.Name, seed, gpupool, r.GPUs, s)
 	got.needed, got.moves, got.digest = float64(needed), float64(commands.moves)/(traffic.Length()-r.WarmUp).Hours(), commands.String()
 	t.Logf("the worst kind is %s", s.WorstKind)

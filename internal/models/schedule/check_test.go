@@ -7,6 +7,9 @@ import (
 
 // check returns the first invariant of the scheduler's own state that does not hold.
 func (s *Scheduler) check() error {
+	if s.fault != nil {
+		return s.fault
+	}
 	seen := map[*request]string{}
 	place := func(r *request, where string) error {
 		if was, twice := seen[r]; twice {

@@ -1,6 +1,7 @@
 package schedule
 
 import (
+	"fmt"
 	"slices"
 	"time"
 
@@ -43,12 +44,25 @@ var nextStages = [...][]stage{
 	abandoned:    {},
 }
 
-// enter goes on to a stage, if that may follow the present one. The move may be nil.
-func (mv *move) enter(now work.Time, next stage) {
-	if mv != nil && slices.Contains(nextStages[mv.stage], next) {
-		mv.stage, mv.since = next, now
+// enterStage takes a move to its next stage. An illegal stage is a bug, which must not end the server, so the move then
+// stays as it is.
+func (s *Scheduler) enterStage(mv *move, next stage) {
+	if !slices.Contains(nextStages[mv.stage], next) {
+		s.fault = fmt.Errorf("a move of model %s was told to go from stage %d to %d", mv.from.model.Name, mv.stage, next)
+		return
+	}
+	mv.stage, mv.since = next, s.now
+}
+
+// endMove gives a move its outcome, unless it is nil or already has one.
+func (s *Scheduler) endMove(mv *move, outcome stage) {
+	if mv != nil && mv.stage != done && mv.stage != abandoned {
+		s.enterStage(mv, outcome)
 	}
 }
+
+// Fault returns the last illegal step that the scheduler has refused to take, or nil. Tests fail on it.
+func (s *Scheduler) Fault() error { return s.fault }
 
 // propose makes e the successor of old, which may be nil, so that both are scored and sized for that.
 func (e *engine) propose(old *engine) *engine {
@@ -90,7 +104,7 @@ func (s *Scheduler) beginMove(mv *move, first stage) {
 		first = restarting
 		s.dueOrSetTimer(s.now + 1)
 	}
-	mv.enter(s.now, first)
+	s.enterStage(mv, first)
 	switch first {
 	case awaitingRoom:
 		s.pendingStarts = append(s.pendingStarts, mv.to)
@@ -114,7 +128,7 @@ func (m *model) needsStandby(now work.Time, mv *move) bool {
 
 // successorStarted notes that the successor has been told to start.
 func (s *Scheduler) successorStarted(mv *move) {
-	mv.enter(s.now, starting)
+	s.enterStage(mv, starting)
 	mv.from.departure = mv
 	if !mv.from.outdated() {
 		mv.from.noteReplacement(s.now)
@@ -128,7 +142,7 @@ func (s *Scheduler) reviewStart(e *engine) (retired bool) {
 	switch {
 	case old == nil:
 	case !old.usable():
-		e.arrival.enter(s.now, abandoned)
+		s.endMove(e.arrival, abandoned)
 	case e.Settled() && s.now > e.arrival.since.Add(maxSuspendedStarts*e.model.current.timesOn(e.worker).Start):
 		e.retire(because(GPUMemory, "its start was suspended for too long"))
 		return true
@@ -151,7 +165,7 @@ func (s *Scheduler) takeOver(e *engine) {
 	if e.freesWorker() {
 		e.arrival.leftSurplus = true
 	}
-	e.arrival.enter(s.now, done)
+	s.endMove(e.arrival, done)
 	s.endStandby(m, done)
 	s.emit(e.tried())
 }
@@ -176,7 +190,7 @@ func (s *Scheduler) endStandby(m *model, outcome stage) {
 	if e := m.standby(); e != nil && outcome == abandoned {
 		e.retirement = Reason{}
 	}
-	m.lastGivenWay.enter(s.now, outcome)
+	s.endMove(m.lastGivenWay, outcome)
 	s.updateActive(m)
 }
 

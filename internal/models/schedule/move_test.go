@@ -7,10 +7,14 @@ import (
 )
 
 func TestMoveTakesOnlyListedSteps(t *testing.T) {
-	mv := &move{}
-	for _, step := range []struct{ next, want stage }{{done, proposed}, {awaitingRoom, awaitingRoom}, {starting, starting}, {done, done}, {abandoned, done}} {
-		mv.enter(1, step.next)
+	for _, step := range []struct{ from, next, want stage }{
+		{proposed, awaitingRoom, awaitingRoom}, {starting, done, done}, {proposed, done, proposed}, {done, abandoned, done},
+	} {
+		w := playing(t, "a sleeps", "worker 1 awake=a")
+		mv := &move{from: w.s.engine(1, "a"), stage: step.from}
+		w.s.enterStage(mv, step.next)
 		unittest.Equal(t, "stage", mv.stage, step.want)
+		unittest.Equal(t, "the check fails", w.s.check() != nil, step.next != step.want)
 	}
 }
 

@@ -110,7 +110,7 @@ func (s *Scheduler) completeChange(e *engine, ev EngineObserved) {
 	if loaded && e.usable() && !e.outdated() {
 		s.takeOver(e)
 	}
-	e.arrival.enter(s.now, abandoned) // Unless it has just taken over, it is no longer wanted for that.
+	s.endMove(e.arrival, abandoned) // Unless it has just taken over, it is no longer wanted for that.
 }
 
 // applyMeasurements updates an engine's accounted memory, and its model's estimates, from a worker's report. The engine

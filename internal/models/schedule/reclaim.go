@@ -77,7 +77,7 @@ func (s *Scheduler) emptyReclaimed() {
 		s.retireWorker(w, Reason{})
 		for _, e := range w.engines {
 			if e.hasSuccessor() && e.departure.stage == starting {
-				e.departure.enter(s.now, abandoned) // Requests now wait for that start.
+				s.endMove(e.departure, abandoned) // Requests now wait for that start.
 			}
 		}
 		s.dueOrSetTimer(s.now + 1)

@@ -37,7 +37,8 @@ type Scheduler struct {
 	*clock
 	planner
 	victimSelector
-	out []Command
+	out   []Command
+	fault error
 
 	requests map[RequestID]*request
 
