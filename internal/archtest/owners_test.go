@@ -4,6 +4,7 @@ import (
 	"go/ast"
 	"go/types"
 	"maps"
+	"path"
 	"slices"
 	"strings"
 )
@@ -39,6 +40,39 @@ func checkOwners(t *tree) (found []violation) {
 	for _, field := range slices.SortedFunc(maps.Keys(writers), func(a, b *types.Var) int { return int(a.Pos() - b.Pos()) }) {
 		if by := slices.Sorted(maps.Keys(writers[field])); len(by) > 1 {
 			found = append(found, t.at(field.Pos(), "field %s is assigned by %s: give it one owner", field.Name(), strings.Join(by, " and ")))
+		}
+	}
+	return found
+}
+
+// scheduleOwners gives the file that may assign each of the model scheduler's fields on which many policies act.
+var scheduleOwners = map[string]string{
+	"stale":        "target.go",
+	"reservedSlot": "model.go",
+	"draining":     "engine.go",
+	"awakeMiB":     "footprint.go",
+}
+
+// checkScheduleOwners does for those fields what checkOwners does for the engine. The model scheduler's policies are
+// methods of the same few types, so an owner there is a file.
+func checkScheduleOwners(t *tree) (found []violation) {
+	i := slices.IndexFunc(t.pkgs, func(p *pkg) bool { return p.path == "models/schedule" })
+	if i < 0 {
+		return nil
+	}
+	info := t.check(t.pkgs[i]).info
+	for _, f := range t.pkgs[i].product() {
+		name := path.Base(t.fset.File(f.syntax.Pos()).Name())
+		for _, decl := range f.syntax.Decls {
+			fn, ok := decl.(*ast.FuncDecl)
+			if !ok {
+				continue
+			}
+			for _, field := range assignedFields(info, fn) {
+				if owner := scheduleOwners[field.Name()]; owner != "" && owner != name {
+					found = append(found, t.at(fn.Pos(), "%s assigns %s: call a method in %s", fn.Name.Name, field.Name(), owner))
+				}
+			}
 		}
 	}
 	return found

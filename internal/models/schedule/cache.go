@@ -101,16 +101,6 @@ func (s *planner) footprintBesideSleepers(e *engine) int64 {
 	return max(capacity-cost.SeveralSleepers*m.Memory.AsleepMiB(), neededMiB)
 }
 
-// trimMargin gives up as much of the margin on an unmeasured estimate as lets all neighbours sleep. None of them must be
-// stopped on a guess.
-func (e *engine) trimMargin() {
-	estimate := e.model.memory().BaseMiB() + e.kvMiB + e.model.marginMiB
-	room := e.availableMiB(func(x *engine) int64 { return x.asleepMiB })
-	if e.model.Memory.CanSleep && estimate <= room {
-		e.awakeMiB = min(e.awakeMiB, room)
-	}
-}
-
 // maxFootprintMiB is the largest footprint that the engine may have. A pinned engine never sleeps, so it must leave
 // room for the largest of the given models that fits beside its minimum size. Other engines may fill the GPU.
 func (e *engine) maxFootprintMiB(models []*model) int64 {
@@ -127,47 +117,6 @@ func (e *engine) maxFootprintMiB(models []*model) int64 {
 		}
 	}
 	return limit
-}
-
-// setKVCacheSize gives the engine a KV cache of kvMiB, or of the default size if that is 0, and updates its footprints.
-//
-// e.awakeMiB is the footprint while awake, and includes the KV cache, e.kvMiB. e.asleepMiB is the footprint while
-// asleep.
-func (e *engine) setKVCacheSize(kvMiB int64) {
-	w, m := e.worker, e.model
-	if w.UsableGPUMiB == 0 { // The size of the worker's GPUs is unknown.
-		return
-	}
-	size := e.plannedSize()
-	e.kvMiB, e.minKVMiB = max(cmp.Or(kvMiB, size.KVMiB), min(size.KVMiB, max(m.memory().FloorKVMiB(), m.Memory.LoaderGPUMiB))), size.KVMiB
-	if m.Memory.HasResizableKVCache() && m.Memory.DeclaredShare == 0 && m.Memory.Parallel == 0 {
-		e.minKVMiB = min(size.KVMiB, max(m.memory().RequiredKVMiB(), m.Memory.LoaderGPUMiB))
-	}
-	// Without an estimate that fits, awakeMiB stays 0, which means that the engine needs all others asleep.
-	if size.AwakeMiB > 0 && size.AwakeMiB < w.UsableGPUMiB && !m.startWithOthersAsleep {
-		e.awakeMiB = size.AwakeMiB + e.kvMiB - size.KVMiB + m.marginMiB
-		if m.measuredMiB == 0 && m.Memory.CanSetKVSize && !m.Memory.SplitsLayers && !w.Fake {
-			e.awakeMiB += marginStepMiB // The estimate may be low.
-			// Its context may be the longest that fits beside one sleeper, which must not be stopped on a guess.
-			if room := w.UsableGPUMiB - size.AsleepMiB; e.kvMiB <= size.KVMiB && size.AwakeMiB <= room+w.driverMiB() {
-				e.awakeMiB = min(e.awakeMiB, room)
-			}
-		}
-		e.awakeMiB = min(e.awakeMiB, w.UsableGPUMiB)
-	}
-	if !w.Fake {
-		e.asleepMiB = cmp.Or(m.asleepGPUMiB, size.AsleepMiB)
-	}
-}
-
-// footprints returns the engine's footprint with the smallest KV cache, and with the one that its load needs.
-func (e *engine) footprints() (minMiB, neededMiB int64) {
-	m, size := e.model, e.awakeFootprint()
-	if !m.Memory.HasResizableKVCache() || e.awakeMiB == 0 {
-		return size, size
-	}
-	base := size - e.kvMiB
-	return base + e.minKVMiB, min(base+max(e.minKVMiB, m.Memory.TokensMiB(m.kvTokens)), e.worker.capacity())
 }
 
 // shareOf returns the footprint that layout.CacheShare gives a new engine on one of its GPUs.

@@ -60,7 +60,7 @@ func (s *planner) class(name string) *class {
 // setAwaitingGPUs records whether the pool lacks GPUs for another worker. A wait that continues keeps its start time.
 func (c *class) setAwaitingGPUs(blocked bool, now work.Time) {
 	c.awaitingGPUsSince = cmp.Or(c.awaitingGPUsSince, now)
-	c.pool.stale = true
+	c.pool.invalidatePlan()
 	if !blocked {
 		c.awaitingGPUsSince = 0
 	}
@@ -90,7 +90,7 @@ func (c *class) sharedSize() int { return c.size() - count(c.workers, (*worker).
 // forgoReplacement keeps a lost worker from being replaced until a request comes.
 func (c *class) forgoReplacement() {
 	c.account.Forgo(c.sharedSize())
-	c.pool.stale = true
+	c.pool.invalidatePlan()
 }
 
 // isActive reports whether a model of the class has requests, or must run.

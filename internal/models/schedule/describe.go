@@ -117,10 +117,7 @@ func (s *planner) describeModel(m *model, class int) layout.Model {
 	for _, running := range m.engines {
 		if running.upToDate() {
 			x.CanSleep = running.CanSleep
-			e.awakeMiB = cmp.Or(e.awakeMiB, running.awakeMiB)
-			if m.Memory.SplitsLayers && running.awakeMiB > e.kvMiB { // Its estimate has a margin that only a start needs.
-				e.awakeMiB = min(e.awakeMiB, running.awakeMiB)
-			}
+			e.borrowFootprint(running)
 		}
 	}
 	if e.awakeMiB > 0 {

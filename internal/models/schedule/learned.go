@@ -25,11 +25,6 @@ func (m *model) applyLearnedMemory() {
 	m.minKVMiB = max(m.minKVMiB, m.Memory.MinKVMiB)
 	m.maxKVMiB = cmp.Or(m.maxKVMiB, m.Memory.MaxKVMiB)
 	for _, e := range m.engines {
-		base := m.memory().BaseMiB() // GPU memory without the KV cache
-		onlyKVSizeKnown := e.awakeMiB == 0 && e.kvMiB > 0
-		if e.Started() && onlyKVSizeKnown && base > 0 && !e.retired() {
-			e.awakeMiB = min(base+e.kvMiB, e.worker.UsableGPUMiB)
-			e.book(min(e.gpu.MiB(), e.awakeMiB), e.host.MiB())
-		}
+		e.completeFootprint(m.memory().BaseMiB())
 	}
 }

@@ -12,7 +12,8 @@ import (
 // unload retires a model's engines, which stop once their requests have finished. The model is not
 // prewarmed until it is requested again.
 func (s *Scheduler) unload(m *model, why Reason) {
-	m.unloaded, m.class.pool.stale = true, true
+	m.unloaded = true
+	m.class.pool.invalidatePlan()
 	s.endStandby(m.current, done)
 	m.dropResidents()
 	s.refuseWhere(m, work.CodeConflict.Reasonf("model %s was unloaded before it was ready", m.Name),

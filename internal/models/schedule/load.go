@@ -17,9 +17,8 @@ func (m *model) inUse(now work.Time) bool {
 // recordArrival counts a request. Those of a batch are not part of the rate.
 func (m *model) recordArrival(now work.Time, backlog bool) {
 	p := m.class.pool
-	p.stale = p.stale || !m.inUse(now) || m.totalRequests == 0
-	if m.class.account.Resume() {
-		p.stale = true
+	if resumed := m.class.account.Resume(); resumed || !m.inUse(now) || m.totalRequests == 0 {
+		p.invalidatePlan()
 	}
 	p.requested = true
 	if m.countedAt == 0 || now >= m.countedAt.Add(time.Minute) {

@@ -101,7 +101,8 @@ func (w *worker) resetReservations() {
 		d.freeNow, d.freeSoon = d.Free(w.capacity())
 		d.contended, d.pauseExpected = false, false
 		for _, e := range d.engines {
-			e.neededByWaitingModel, e.draining = false, false
+			e.neededByWaitingModel = false
+			e.endDrain()
 		}
 	}
 }

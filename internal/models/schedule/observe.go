@@ -140,11 +140,7 @@ func (e *engine) applyMeasurements(ev EngineObserved) {
 		if !ev.SizedItself && !ev.PartlyOnCPU && !m.EngineSizesKVCache(e.kvMiB) { // Otherwise it has taken whatever it found.
 			e.learnSize()
 		}
-		// The headroom is kept for growth after a start, as from the first long prompts. Each engine has its share of it.
-		e.firstMiB = cmp.Or(e.firstMiB, e.peakMiB)
-		peakMiB := max(e.firstMiB, e.peakMiB-w.headroomMiB()*e.peakMiB/w.capacity())
-		// A declared size stays reserved, as far as its start got it.
-		e.awakeMiB = max(peakMiB+learned.marginMiB, min(m.ReservedMiB(w.DeviceMiB, w.capacity()), cmp.Or(gpuMiB, w.capacity())))
+		peakMiB := e.followPeak(gpuMiB)
 		if gpuMiB == 0 && m.ReservedMiB(w.DeviceMiB, w.capacity()) > 0 { // It was adopted.
 			gpuMiB = e.awakeMiB
 		}

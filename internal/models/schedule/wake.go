@@ -166,7 +166,7 @@ func (s *Scheduler) serve(d waitingModel) {
 	p := s.bestWakeup(d)
 	forBacklog := d.extraReplica && len(m.queue) > 0 && m.queue[0].Backlog // That takes no memory from models in use.
 	if p == nil || forBacklog && slices.ContainsFunc(p.victims, func(v victim) bool { return v.model.inUse(s.now) }) {
-		m.reservedSlot = slot{}
+		m.releaseSlot()
 		m.class.hasUnplaceableModel = m.class.hasUnplaceableModel || !s.isPlaceable(m)
 		if m.failures == 0 { // More GPUs would not help a model that waits out its backoff.
 			m.class.slotShortfall += max(s.gpuShare(m), m.missingReplicas())
@@ -371,10 +371,10 @@ func (s *Scheduler) execute(d waitingModel, p *wakeup) bool {
 			gpu.pauseExpected = gpu.pauseExpected || !v.idle() && !v.mustDrain
 		}
 		if canDisplaceNow {
-			m.reservedSlot = e.slot
+			m.reserveSlot(e.slot)
 			s.displaceEngine(v, because(GPUMemory, "%d MiB of GPU memory were needed, and it frees %d", p.needMiB, v.freesMiB).inFavourOf(m))
 		} else if v.drainAt != 0 && s.dueOrSetTimer(v.drainAt) {
-			v.draining = true
+			v.beginDrain()
 		}
 	}
 

@@ -19,7 +19,7 @@ func TestColdStartAvoidsLeavingWorkersAndKeepsItsSlot(t *testing.T) {
 	first := chosen()
 	first.leave(w.now, surplus, Reason{})
 	unittest.Equal(t, "on a worker that is scaled down", chosen() == first, false)
-	w.s.models["a"].reservedSlot = first.allGPUs()
+	w.s.models["a"].reserveSlot(first.allGPUs())
 	unittest.Equal(t, "where engines already gave way", chosen() == first, true)
 }
 

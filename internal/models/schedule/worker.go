@@ -115,8 +115,9 @@ func (s *Scheduler) setWorker(ev WorkerUpdated) {
 	w := s.workers[i]
 	if c := s.class(ev.Class); c != w.class {
 		w.class.workers, c.workers = without(w.class.workers, w), append(c.workers, w)
-		w.class, c.evictedSleepers = c, 0
-		c.pool.stale = true
+		w.class = c
+		c.evictedSleepers = 0
+		c.pool.invalidatePlan()
 		c.account.NoteJoined()
 	}
 	if ev.Cordoned && !w.Cordoned {
@@ -149,7 +150,7 @@ func (s *Scheduler) removeWorker(ev WorkerExited) {
 		s.removeEngine(e, cmp.Or(e.retirement, w.exit.reason, because(Failed, "%s", cmp.Or(ev.Failure, "its worker ended"))))
 	}
 	w.leave(s.now, released, Reason{})
-	w.class.pool.stale = true
+	w.class.pool.invalidatePlan()
 	s.workers = without(s.workers, w)
 	if s.nextRollout >= s.now { // Its GPUs may come back as room for a successor.
 		s.nextRollout = s.now.Add(2 * blockedGrace)
