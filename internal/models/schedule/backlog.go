@@ -13,11 +13,11 @@ import (
 func (e *engine) hasRoomForBacklog(r *request) bool {
 	m, n := e.model, len(e.requests)
 	spare := (m.Parallel + backlogSpareDivisor/2) / backlogSpareDivisor
-	if m.fair.meanSeconds < m.TTFT.Seconds()/4 { // Slots come free quickly, so those that people hold count as spare.
+	if m.fair.MeanSeconds() < m.TTFT.Seconds()/4 { // Slots come free quickly, so those that people hold count as spare.
 		spare = max(spare-count(e.requests, func(x *request) bool { return !x.Unstreamed }), 0)
 	}
 	unseenOutput := n * min(cmp.Or(r.MaxTokens, defaultOutputTokens), defaultOutputTokens) / 2
-	return n == 0 || n < cmp.Or(m.Parallel-spare, minBacklogWindow+m.fair.extraWindow) &&
+	return n == 0 || n < cmp.Or(m.Parallel-spare, minBacklogWindow+m.extraBacklogWindow) &&
 		!e.reportsFull && m.calibrateKV(e.usedKVTokens())+unseenOutput < e.kvTokens()/100*backlogCachePercent
 }
 
@@ -28,5 +28,5 @@ func (r *request) adjustBacklogWindow(now work.Time) {
 	if now.Sub(r.dispatchedAt).Seconds() > 1.5*m.RequestSeconds()+m.TTFT.Seconds()/4 {
 		step = -1
 	}
-	m.fair.extraWindow = min(max(m.fair.extraWindow+step, 0), len(r.engine.requests))
+	m.extraBacklogWindow = min(max(m.extraBacklogWindow+step, 0), len(r.engine.requests))
 }

@@ -25,7 +25,7 @@ func (s *Scheduler) inherit(w *worker, x InheritedRequest) {
 		arrived:        s.now,
 		dispatchedAt:   s.now,
 		deadline:       s.now.Add(m.TTFT),
-		fairQueueEntry: m.fair.join("", "", 0),
+		fairQueueEntry: m.fair.Join("", "", 0),
 	}
 	w.advanceBusySeconds(s.now)
 	s.requests[x.Request], e.requests = r, append(e.requests, r)

@@ -37,7 +37,8 @@ func TestOnlyConversationsThatContinueNeedCache(t *testing.T) {
 func TestIdleModelForgetsItsOverload(t *testing.T) {
 	w := playing(t, "a", "worker 1 awake=a; ask a 1")
 	e := w.s.engine(1, "a")
-	e.admissionLimit, e.model.fair.extraWindow = 1, 5
+	e.admissionLimit = 1
+	e.model.extraBacklogWindow = 5
 	w.over(1)
-	unittest.Equal(t, "limits", []int{e.admissionLimit, e.model.fair.extraWindow}, []int{0, 0})
+	unittest.Equal(t, "limits", []int{e.admissionLimit, e.model.extraBacklogWindow}, []int{0, 0})
 }

@@ -1,4 +1,4 @@
-package schedule
+package fairqueue
 
 import (
 	"math"
@@ -11,49 +11,49 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// fairEngine is an engine with a number of places behind a fairQueue.
-type fairEngine struct {
-	fairQueue
+// engine is an engine with a number of places behind a Queue.
+type engine struct {
+	Queue
 	places          int
 	now             work.Time
-	queued, running []*fairRequest
+	queued, running []*request
 }
 
-type fairRequest struct {
-	fairEntry
+type request struct {
+	Entry
 	name  string
 	takes time.Duration
 }
 
-func (e *fairEngine) add(name string, weight float64, takes time.Duration, count int) {
+func (e *engine) add(name string, weight float64, takes time.Duration, count int) {
 	for range count {
 		tenant, key, _ := strings.Cut(name, "/")
-		e.queued = append(e.queued, &fairRequest{e.join(tenant, key, weight), name, takes})
+		e.queued = append(e.queued, &request{e.Join(tenant, key, weight), name, takes})
 	}
 }
 
 // finishOne fills the free places, and returns the request that ends first.
-func (e *fairEngine) finishOne() *fairRequest {
+func (e *engine) finishOne() *request {
 	for len(e.running) < e.places && len(e.queued) > 0 {
 		next := e.queued[0]
 		for _, r := range e.queued {
-			if e.before(r.fairEntry, next.fairEntry) {
+			if e.Before(r.Entry, next.Entry) {
 				next = r
 			}
 		}
-		e.start(&next.fairEntry, e.now)
+		e.Start(&next.Entry, e.now)
 		e.queued, e.running = without(e.queued, next), append(e.running, next)
 	}
-	first := slices.MinFunc(e.running, func(a, b *fairRequest) int { return int(a.started.Add(a.takes) - b.started.Add(b.takes)) })
+	first := slices.MinFunc(e.running, func(a, b *request) int { return int(a.started.Add(a.takes) - b.started.Add(b.takes)) })
 	e.now, e.running = first.started.Add(first.takes), without(e.running, first)
-	e.leave(first.fairEntry, e.now)
+	e.Leave(first.Entry, e.now)
 	return first
 }
 
 func TestBackloggedTenantsShareByWeight(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 2))
 	for range 30 {
-		e, weight := &fairEngine{places: 1 + rng.IntN(8)}, float64(1+rng.IntN(4))
+		e, weight := &engine{places: 1 + rng.IntN(8)}, float64(1+rng.IntN(4))
 		takes := map[string]time.Duration{"ann": time.Duration(1+rng.IntN(5)) * time.Second, "bob": time.Duration(1+rng.IntN(5)) * time.Second}
 		weights, used := map[string]float64{"ann": weight, "bob": 1}, map[string]float64{}
 		e.add("ann", weight, takes["ann"], 20)
@@ -72,7 +72,7 @@ func TestBackloggedTenantsShareByWeight(t *testing.T) {
 func TestBacklogDelaysAnotherTenantByOneRequest(t *testing.T) {
 	const batchTime = 6 * time.Second
 	for places := 1; places <= 8; places++ {
-		e := &fairEngine{places: places}
+		e := &engine{places: places}
 		e.add("batch", 1, batchTime, 400)
 		for range 20 {
 			e.finishOne()
@@ -91,7 +91,7 @@ func TestBacklogDelaysAnotherTenantByOneRequest(t *testing.T) {
 
 // More keys give a tenant no more time, and a longer backlog or longer requests give a key none.
 func TestKeysShareTheirTenantsTime(t *testing.T) {
-	e, used := &fairEngine{places: 2}, map[string]float64{}
+	e, used := &engine{places: 2}, map[string]float64{}
 	e.add("ann/batch", 1, 3*time.Second, 100)
 	e.add("ann/wiki", 1, time.Second, 3)
 	e.add("bob/only", 1, time.Second, 3)
@@ -105,4 +105,8 @@ func TestKeysShareTheirTenantsTime(t *testing.T) {
 			t.Errorf("%s should have half of bob's time: %v", key, used)
 		}
 	}
+}
+
+func without(all []*request, r *request) []*request {
+	return slices.DeleteFunc(all, func(x *request) bool { return x == r })
 }
