@@ -50,6 +50,7 @@ var table = []row{
 	{"models/schedule/ledger", "", "state lies below the policies"},
 	{"models/schedule/load", "core/work", "state lies below the policies"},
 	{"models/schedule/fairqueue", "core/work", "state lies below the policies"},
+	{"models/schedule/event", "core/work models/cost models/phase", "workers use it without the policies"},
 	{"models/schedule/capacity", "core/work models/schedule/load", "it decides from values, and sees no engine or worker"},
 
 	{"ray", "ray client site/program core/gpu core/work", "the Ray controller is a client of the API"},

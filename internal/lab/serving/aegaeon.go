@@ -71,7 +71,7 @@ func runAegaeon(t *Traffic, prefillGPUs, decodeGPUs int, c ClusterConfig, o Obje
 		p.decodeGPUs = append(p.decodeGPUs, decoder)
 		batchers = append(batchers, &decoder.batcher)
 	}
-	return p.runPolicy(batchers, p.onArrival, func(x event) {
+	return p.runPolicy(batchers, p.onArrival, func(x simEvent) {
 		if x.decode {
 			p.onDecodeEvent(x)
 		} else {
@@ -122,7 +122,7 @@ func (ag *aegaeon) startPrefill(prefiller *prefillGPU) {
 		duration += ag.costs.switchTime(m)
 		ag.countSwitch(ag.now)
 	}
-	ag.events.add(event{at: ag.now.Add(duration), gpu: slices.Index(ag.prefillGPUs, prefiller)})
+	ag.events.add(simEvent{at: ag.now.Add(duration), gpu: slices.Index(ag.prefillGPUs, prefiller)})
 }
 
 // onPrefillDone emits the first token and hands the request to a decode GPU.
@@ -191,7 +191,7 @@ func (ag *aegaeon) startTurn(gpu int) {
 	decoder.turnEnd = at.Add(b.turnLength)
 	decoder.active = false
 	decoder.generation++
-	ag.events.add(event{at: at, gpu: gpu, decode: true, generation: decoder.generation})
+	ag.events.add(simEvent{at: at, gpu: gpu, decode: true, generation: decoder.generation})
 }
 
 // planRound sizes each batch's turn so that it generates enough tokens to last its clients a whole round, as far
@@ -224,7 +224,7 @@ func (ag *aegaeon) planRound(decoder *decodeGPU) {
 }
 
 // onDecodeEvent handles the end of a model switch, a request or a turn.
-func (ag *aegaeon) onDecodeEvent(x event) {
+func (ag *aegaeon) onDecodeEvent(x simEvent) {
 	decoder := ag.decodeGPUs[x.gpu]
 	if x.generation != decoder.generation { // The GPU has changed since the event was scheduled.
 		return
@@ -262,7 +262,7 @@ func (ag *aegaeon) scheduleNext(gpu int) {
 		at = min(at, next)
 	}
 	decoder.generation++
-	ag.events.add(event{at: max(at, ag.now), gpu: gpu, decode: true, generation: decoder.generation})
+	ag.events.add(simEvent{at: max(at, ag.now), gpu: gpu, decode: true, generation: decoder.generation})
 }
 
 // AegaeonDecodeOnly measures Aegaeon's policy on one decode GPU. Each model gets a free prefill GPU.

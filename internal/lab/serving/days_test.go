@@ -13,7 +13,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/lab/workload"
-	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 )
 
@@ -77,8 +77,8 @@ func (d drawnDays) String() string {
 // failsForMemory tells a scheduler that each failure is for lack of GPU memory.
 type failsForMemory struct{ scheduler }
 
-func (s failsForMemory) Step(now work.Time, ev schedule.Event) []schedule.Command {
-	if report, ok := ev.(schedule.EngineObserved); ok {
+func (s failsForMemory) Step(now work.Time, ev event.Event) []event.Command {
+	if report, ok := ev.(event.EngineObserved); ok {
 		report.OutOfMemory = report.Failure != ""
 		ev = report
 	}
@@ -88,12 +88,12 @@ func (s failsForMemory) Step(now work.Time, ev schedule.Event) []schedule.Comman
 // pool returns a server whose engines fail if they were given less memory than they need.
 func (d drawnDays) pool(rng *rand.Rand, o Objectives) *pool {
 	p := newPool(d.traffic, d.gpus, d.costs, o)
-	known := p.inbox[0].(schedule.ModelsChanged).All
+	known := p.inbox[0].(event.ModelsChanged).All
 	for i := range known {
 		known[i].Memory.WeightsMiB += int64(float64(known[i].Memory.WeightsMiB) * d.sizeError * (2*rng.Float64() - 1))
 	}
 	p.sched = failsForMemory{p.sched}
-	p.startFault = func(c schedule.SetEngineState) (string, float64) {
+	p.startFault = func(c event.SetEngineState) (string, float64) {
 		e := p.workers[c.Worker].engines[c.EngineName]
 		for _, g := range e.gpus {
 			free := e.worker.DeviceMiB - e.spec.Memory.BaseMiB() - c.KVMiB

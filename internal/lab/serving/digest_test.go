@@ -9,7 +9,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/phase"
-	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 	"github.com/gpupool/gpupool/internal/site/unittest"
 )
 
@@ -48,27 +48,27 @@ func watchCommands(p *pool) *recorder {
 	return r
 }
 
-func (r *recorder) Step(now work.Time, ev schedule.Event) []schedule.Command {
+func (r *recorder) Step(now work.Time, ev event.Event) []event.Command {
 	out := r.scheduler.Step(now, ev)
 	for _, c := range out {
 		r.add(int64(now))
 		switch c := c.(type) {
-		case schedule.DispatchRequest:
+		case event.DispatchRequest:
 			r.add(int64(c.Request), int64(c.Worker))
 			r.addText(c.Engine)
-		case schedule.SetEngineState:
+		case event.SetEngineState:
 			r.add(int64(c.Worker), c.GPUMiB, c.KVMiB, c.OffloadMiB, int64(c.FirstDevice), int64(c.DeviceCount))
 			r.addText(c.EngineName, string(c.State), c.ReloadFrom, fmt.Sprint(c.Busy, c.ToDisk))
-		case schedule.RejectRequest:
+		case event.RejectRequest:
 			r.add(int64(c.Request), int64(c.RetryAfter))
 			r.addText(string(c.Reason.Code))
-		case schedule.Transition:
+		case event.Transition:
 			r.add(int64(c.Worker), int64(c.Phase))
 			r.addText(c.EngineName, c.Code)
-			if c.Phase == phase.Stopped && (c.Code == schedule.Moved || c.Code == schedule.Resized) && r.cluster.isMeasuring() {
+			if c.Phase == phase.Stopped && (c.Code == event.Moved || c.Code == event.Resized) && r.cluster.isMeasuring() {
 				r.moves++
 			}
-		case schedule.SetDesiredWorkers:
+		case event.SetDesiredWorkers:
 			r.add(int64(c.Workers), int64(c.Spare))
 			r.addText(c.Class)
 		default:

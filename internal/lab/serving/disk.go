@@ -8,7 +8,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/cost"
 	"github.com/gpupool/gpupool/internal/models/phase"
-	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 )
 
 const (
@@ -85,14 +85,14 @@ func (cl *cluster) hasten(e *simEngine, by time.Duration) {
 	if !e.Started() {
 		e.startTime, e.startupLeft = e.startTime-by, max(e.startupLeft-by, 1)
 	}
-	if e.Desired() == schedule.Awake && e.transitionEnd > cl.now {
+	if e.Desired() == phase.Awake && e.transitionEnd > cl.now {
 		e.transitionEnd = max(e.transitionEnd.Add(-by), cl.now)
-		e.transitionSeq = cl.events.add(event{at: e.transitionEnd, engine: e})
+		e.transitionSeq = cl.events.add(simEvent{at: e.transitionEnd, engine: e})
 	}
 }
 
 // takeOver reads a model's weights into the engine of another model of its family, which wakes first if it must.
-func (cl *cluster) takeOver(c schedule.SetEngineState, wake time.Duration) {
+func (cl *cluster) takeOver(c event.SetEngineState, wake time.Duration) {
 	w := cl.workers[c.Worker]
 	e := w.engines[c.ReloadFrom]
 	if e.Weights() != phase.InHostMemory {
@@ -110,7 +110,7 @@ func (cl *cluster) takeOver(c schedule.SetEngineState, wake time.Duration) {
 	e.transitionStart, e.transitionEnd = cl.now, cl.now.Add(wake+cl.reloadTime(e))
 	cl.countSwitch(cl.now)
 	cl.checkMemory(e)
-	e.transitionSeq = cl.events.add(event{at: e.transitionEnd, engine: e})
+	e.transitionSeq = cl.events.add(simEvent{at: e.transitionEnd, engine: e})
 }
 
 // WithoutDisk is Gpupool with engines that need a copy of their weights to sleep.

@@ -5,7 +5,8 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/models/cost"
-	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/phase"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 	"github.com/gpupool/gpupool/internal/site/unittest"
 )
 
@@ -16,7 +17,7 @@ func twoStarts(c ClusterConfig) (cl *cluster, first, second *simEngine, read tim
 	cl = newCluster(traffic, c, teamObjectives, nil)
 	cl.addWorker(1, "host", 2)
 	for i := range 2 {
-		cl.startTransition(schedule.SetEngineState{Worker: 1, EngineName: engineName(i), FirstDevice: i, State: schedule.Awake})
+		cl.startTransition(event.SetEngineState{Worker: 1, EngineName: engineName(i), FirstDevice: i, State: phase.Awake})
 	}
 	return cl, cl.engines[0], cl.engines[1], traffic.Models[0].Memory.ReadTime(cost.ReloadPerGiB)
 }
@@ -33,9 +34,9 @@ func TestAbandonedStartFreesTheDisk(t *testing.T) {
 	cl, first, second, _ := twoStarts(ClusterConfig{})
 	alone := first.transitionEnd
 	cl.now = cl.now.Add(time.Second)
-	cl.startTransition(schedule.SetEngineState{Worker: 1, EngineName: engineName(0), State: schedule.Cold})
+	cl.startTransition(event.SetEngineState{Worker: 1, EngineName: engineName(0), State: phase.Cold})
 	unittest.Equal(t, "the second start's delay", second.transitionEnd.Sub(alone), time.Second)
-	for second.State() != schedule.Awake {
+	for second.State() != phase.Awake {
 		cl.now = cl.events.next()
 		cl.handleEvent(cl.events.pop())
 	}

@@ -7,8 +7,8 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// event is a scheduled change on a simulated GPU or engine.
-type event struct {
+// simEvent is a scheduled change on a simulated GPU or engine.
+type simEvent struct {
 	at         work.Time
 	seq        uint64 // insertion order
 	gpu        int
@@ -19,19 +19,19 @@ type event struct {
 
 // eventQueue holds future events in time order. It has only a few entries per GPU, so a sorted slice suffices.
 type eventQueue struct {
-	list    []event
+	list    []simEvent
 	lastSeq uint64
 }
 
 // add schedules an event and returns its sequence number. Simultaneous events keep their insertion order.
-func (q *eventQueue) add(x event) uint64 {
+func (q *eventQueue) add(x simEvent) uint64 {
 	q.lastSeq++
 	x.seq = q.lastSeq
 	q.list = slices.Insert(q.list, sort.Search(len(q.list), func(i int) bool { return q.list[i].at > x.at }), x)
 	return x.seq
 }
 
-func (q *eventQueue) pop() (x event) {
+func (q *eventQueue) pop() (x simEvent) {
 	x = q.list[0]
 	q.list = q.list[1:]
 	return x

@@ -12,7 +12,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/lab/workload"
 	"github.com/gpupool/gpupool/internal/models/control"
-	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 	"github.com/gpupool/gpupool/internal/server/config"
 	"github.com/gpupool/gpupool/internal/site/driver/fake"
 )
@@ -213,7 +213,7 @@ func (f *fullPool) upset(kind string) {
 		f.report()
 		f.cordon(u)
 	case "lost GPU":
-		f.post(schedule.WorkerExited{Worker: hit.ID})
+		f.post(event.WorkerExited{Worker: hit.ID})
 		f.dropWorker(hit.ID)
 		f.inventory.Verdicts = append(f.inventory.Verdicts, engine.Verdict{GPUID: device.GPUID, Action: gpu.VerdictBroken, Reason: "XID 79"})
 		f.report()
@@ -235,7 +235,7 @@ func (f *fullPool) loseNode(host string, u *upset) {
 	f.lostHosts[host] = true
 	for _, id := range u.workers {
 		f.missing[id] = true
-		f.post(schedule.WorkerExited{Worker: id, Failure: "unreachable"})
+		f.post(event.WorkerExited{Worker: id, Failure: "unreachable"})
 	}
 	for _, id := range u.workers {
 		f.dropWorker(id)

@@ -14,7 +14,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/engine"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/cost"
-	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 )
 
@@ -48,10 +48,10 @@ func (w *fullPoolWatch) clock(at work.Time) time.Duration {
 	return (at.Sub(epoch) - leadIn).Round(time.Second)
 }
 
-func (w *fullPoolWatch) Step(now work.Time, ev schedule.Event) []schedule.Command {
+func (w *fullPoolWatch) Step(now work.Time, ev event.Event) []event.Command {
 	out := w.operator.Step(now, ev)
 	for _, c := range out {
-		if x, ok := c.(schedule.RejectRequest); ok && strings.Contains(x.Reason.Msg, "has no GPU") {
+		if x, ok := c.(event.RejectRequest); ok && strings.Contains(x.Reason.Msg, "has no GPU") {
 			w.met["requests that were told of jobs"]++
 			delete(w.waited, int(x.Request))
 		}

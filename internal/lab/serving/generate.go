@@ -8,6 +8,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/cost"
 	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 )
 
 // This file is what an awake engine does with its requests.
@@ -49,7 +50,7 @@ func (cl *cluster) advance(e *simEngine) {
 	// Report the engine's metrics at most once a second.
 	if !cl.isBaseline && cl.now >= e.lastPolled.Add(time.Second) {
 		e.lastPolled = cl.now
-		usage := schedule.EngineUsage{
+		usage := event.EngineUsage{
 			Worker:         e.worker.ID,
 			EngineName:     e.startCmd.EngineName,
 			KVCacheUsage:   1 - float64(free)/float64(e.cache.tokens),
@@ -154,7 +155,7 @@ func (cl *cluster) scheduleNext(e *simEngine) {
 		interval = schedule.ReportEvery
 	}
 	if at != 0 {
-		cl.events.add(event{at: min(at, cl.now.Add(interval)), engine: e, generation: e.generation})
+		cl.events.add(simEvent{at: min(at, cl.now.Add(interval)), engine: e, generation: e.generation})
 	}
 }
 
@@ -185,7 +186,7 @@ func (cl *cluster) report(running []*request) {
 	}
 	for _, req := range cl.ended {
 		cl.reportTokens(req)
-		cl.post(schedule.RequestFinished{Request: schedule.RequestID(req.id)})
+		cl.post(event.RequestFinished{Request: event.RequestID(req.id)})
 	}
 	cl.ended = cl.ended[:0]
 }
@@ -209,8 +210,8 @@ func (cl *cluster) reportFirstTokens(running []*request) {
 
 func (cl *cluster) reportTokens(req *request) {
 	if req.generated > req.reported {
-		cl.post(schedule.TokensGenerated{
-			Request:  schedule.RequestID(req.id),
+		cl.post(event.TokensGenerated{
+			Request:  event.RequestID(req.id),
 			Tokens:   req.generated - req.reported,
 			Buffered: req.client.timeUntilStall(cl.now.Sub(req.arrival)),
 		})

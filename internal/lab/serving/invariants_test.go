@@ -12,7 +12,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/phase"
-	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 	"github.com/gpupool/gpupool/internal/site/unittest"
 )
 
@@ -37,19 +37,19 @@ func watchInvariants(p *pool) *invariants {
 	return v
 }
 
-func (v *invariants) Step(now work.Time, ev schedule.Event) []schedule.Command {
+func (v *invariants) Step(now work.Time, ev event.Event) []event.Command {
 	out := v.scheduler.Step(now, ev)
 	if err := v.pool.control.Fault(); err != nil {
 		v.violation = cmp.Or(v.violation, err.Error())
 	}
 	for _, c := range out {
-		if x, ok := c.(schedule.SetDesiredWorkers); ok {
+		if x, ok := c.(event.SetDesiredWorkers); ok {
 			v.desired[x.Class] = x.Workers
 		}
-		if x, ok := c.(schedule.RejectRequest); ok && strings.Contains(x.Reason.Msg, "is overloaded") {
+		if x, ok := c.(event.RejectRequest); ok && strings.Contains(x.Reason.Msg, "is overloaded") {
 			v.violation = cmp.Or(v.violation, v.checkShed(now, v.pool.requests[x.Request].Model))
 		}
-		if x, ok := c.(schedule.Transition); ok && x.Phase == phase.Stopping && v.pool.workers[x.Worker] != nil {
+		if x, ok := c.(event.Transition); ok && x.Phase == phase.Stopping && v.pool.workers[x.Worker] != nil {
 			if e := v.pool.workers[x.Worker].engines[x.EngineName]; e != nil && e.Started() {
 				v.violation = cmp.Or(v.violation, v.checkStop(now, e, x.Reason))
 			}
@@ -91,17 +91,17 @@ func (v *invariants) checkShed(now work.Time, model int) string {
 	return ""
 }
 
-func (v *invariants) checkStop(now work.Time, e *simEngine, why schedule.Reason) string {
-	name := schedule.ModelOf(e.startCmd.EngineName)
+func (v *invariants) checkStop(now work.Time, e *simEngine, why event.Reason) string {
+	name := event.ModelOf(e.startCmd.EngineName)
 	if slices.ContainsFunc(v.pool.engines, func(x *simEngine) bool {
-		return x != e && x.spec == e.spec && x.Started() && x.Desired() != schedule.Cold
+		return x != e && x.spec == e.spec && x.Started() && x.Desired() != phase.Cold
 	}) {
 		return ""
 	}
-	if e.spec.MinReplicas > 0 && why.Code != schedule.Failed && why.Code != schedule.Changed && why.ForModel != name {
+	if e.spec.MinReplicas > 0 && why.Code != event.Failed && why.Code != event.Changed && why.ForModel != name {
 		return fmt.Sprint("the last minimum copy was stopped: ", name, " ", why)
 	}
-	if why.Code == schedule.GPUMemory && why.ForModel != name && v.pool.reader.HasSpareGPUs(poolName, work.Request{GPUs: len(e.gpus)}) {
+	if why.Code == event.GPUMemory && why.ForModel != name && v.pool.reader.HasSpareGPUs(poolName, work.Request{GPUs: len(e.gpus)}) {
 		v.evictions[name] = append(slices.DeleteFunc(v.evictions[name], func(at work.Time) bool { return now.Sub(at) > time.Hour }), now)
 		if len(v.evictions[name]) > 2 {
 			return fmt.Sprint("a model was evicted repeatedly beside a free GPU: ", name, " at ", now.Sub(epoch).Round(time.Second))
@@ -171,7 +171,7 @@ func TestInvariantsCatchViolations(t *testing.T) {
 	p := newPool(traffic, 2, ClusterConfig{HostMiB: 1 << 20}, teamObjectives)
 	v := watchInvariants(p)
 	p.run()
-	evict := func() string { return v.checkStop(p.now, p.engines[0], schedule.Reason{Code: schedule.GPUMemory}) }
+	evict := func() string { return v.checkStop(p.now, p.engines[0], event.Reason{Code: event.GPUMemory}) }
 	unittest.Equal(t, "two evictions", evict()+evict(), "")
 	unittest.Contains(t, "a third", evict(), "beside a free GPU")
 	traffic.Models[0].MinReplicas = 1

@@ -11,7 +11,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/lab/stats"
 	"github.com/gpupool/gpupool/internal/lab/workload"
-	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 	"github.com/gpupool/gpupool/internal/server/config"
 )
 
@@ -132,8 +132,8 @@ type fewerTicks struct {
 }
 
 // Step implements scheduler.
-func (f *fewerTicks) Step(now work.Time, ev schedule.Event) []schedule.Command {
-	if _, tick := ev.(schedule.Tick); tick && f.sim.recorded == len(f.sim.requests) {
+func (f *fewerTicks) Step(now work.Time, ev event.Event) []event.Command {
+	if _, tick := ev.(event.Tick); tick && f.sim.recorded == len(f.sim.requests) {
 		f.tickAt = now
 	} else if ev != nil {
 		f.eventAt, f.tickAt = now, now

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/work"
-	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 )
 
@@ -115,9 +115,9 @@ func TestStoredDemandCostsNoRequest(t *testing.T) {
 			}
 			p := newPool(traffic, 3, c, teamObjectives)
 			p.control.RestoreDemands(demands)
-			for i, m := range p.inbox[0].(schedule.ModelsChanged).All { // The server stores this with each model.
+			for i, m := range p.inbox[0].(event.ModelsChanged).All { // The server stores this with each model.
 				learned, _ := before.control.Memory(m.Name)
-				p.inbox[0].(schedule.ModelsChanged).All[i].Memory.KVDemandTokens = int(factor * float64(learned.KVDemandTokens))
+				p.inbox[0].(event.ModelsChanged).All[i].Memory.KVDemandTokens = int(factor * float64(learned.KVDemandTokens))
 			}
 			s := p.run()
 			t.Logf("seed %d, %g times the rates: %.1f %% good from minute 0 (%.1f without them), %d failed",

@@ -4,7 +4,6 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/models/phase"
-	"github.com/gpupool/gpupool/internal/models/schedule"
 )
 
 // A worker pauses no user's request until requests of its own have survived a sleep (worker/pausecheck.go). Every
@@ -43,7 +42,7 @@ func (cl *cluster) mayPause(e *simEngine) bool {
 // beginPauseTrial follows the start of a transition, and returns how much a trial delays it. Only a wake continues an
 // open trial.
 func (cl *cluster) beginPauseTrial(e *simEngine) time.Duration {
-	if e.Desired() == schedule.Awake {
+	if e.Desired() == phase.Awake {
 		return 0
 	}
 	isIdleSleep := e.Phase() == phase.FallingAsleep && len(e.backlog) == 0
@@ -57,7 +56,7 @@ func (cl *cluster) beginPauseTrial(e *simEngine) time.Duration {
 // resumePauseTrial schedules the verdict on an engine that has woken.
 func (cl *cluster) resumePauseTrial(e *simEngine) {
 	if e.trial.isOpen {
-		e.trial.verdictSeq = cl.events.add(event{at: cl.now.Add(trialJudgeTime), engine: e})
+		e.trial.verdictSeq = cl.events.add(simEvent{at: cl.now.Add(trialJudgeTime), engine: e})
 	}
 }
 

@@ -3,7 +3,8 @@ package serving
 import (
 	"testing"
 
-	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/phase"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 	"github.com/gpupool/gpupool/internal/site/unittest"
 )
 
@@ -15,8 +16,8 @@ func TestPauseNeedsAVerdict(t *testing.T) {
 			cl.handleEvent(cl.events.pop())
 		}
 	}
-	change := func(to schedule.State, toDisk bool) {
-		cl.startTransition(schedule.SetEngineState{Worker: 1, EngineName: engineName(0), State: to, ToDisk: toDisk})
+	change := func(to phase.State, toDisk bool) {
+		cl.startTransition(event.SetEngineState{Worker: 1, EngineName: engineName(0), State: to, ToDisk: toDisk})
 		runUntil(e.Settled)
 	}
 	pausesInTheEnd := func() bool {
@@ -25,19 +26,19 @@ func TestPauseNeedsAVerdict(t *testing.T) {
 	}
 	times := cl.costs.times(e.spec)
 	unittest.Equal(t, "it pauses after its start", pausesInTheEnd(), false)
-	change(schedule.Asleep, true)
-	change(schedule.Awake, false)
+	change(phase.Asleep, true)
+	change(phase.Awake, false)
 	unittest.Equal(t, "it pauses after a rest on disk", pausesInTheEnd(), false)
 
-	change(schedule.Asleep, false)
+	change(phase.Asleep, false)
 	unittest.Equal(t, "the first sleep", cl.status(e).Took, times.FirstSleep+trialBeginTime)
-	change(schedule.Awake, false)
-	change(schedule.Asleep, false)
+	change(phase.Awake, false)
+	change(phase.Asleep, false)
 	unittest.Equal(t, "it pauses after a sleep that came before the verdict", pausesInTheEnd(), false)
 
-	change(schedule.Awake, false)
+	change(phase.Awake, false)
 	unittest.Equal(t, "it pauses after a whole trial", pausesInTheEnd(), true)
 	unittest.Equal(t, "another model pauses", cl.mayPause(other), false)
-	change(schedule.Asleep, false)
+	change(phase.Asleep, false)
 	unittest.Equal(t, "a later sleep", cl.status(e).Took, times.Sleep)
 }

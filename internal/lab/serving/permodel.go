@@ -8,7 +8,8 @@ import (
 
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/cost"
-	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/phase"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 )
 
 // This baseline follows KubeAI (substratusai/kubeai at 2f32ef4). Every interval it samples each model's active requests,
@@ -35,24 +36,24 @@ type perModel struct {
 	scalingRule
 	cluster     *cluster
 	deployments []deployment // by model
-	pods        map[schedule.RequestID]*pod
+	pods        map[event.RequestID]*pod
 	nodes       []node
 	nextSample  work.Time
-	lastPod     schedule.WorkerID
-	out         []schedule.Command
+	lastPod     event.WorkerID
+	out         []event.Command
 }
 
 type deployment struct {
 	model    int
 	pods     []*pod // oldest first
-	queue    []schedule.RequestID
+	queue    []event.RequestID
 	active   int   // requests, queued or running
 	samples  []int // of active, over the window
 	neededAt work.Time
 }
 
 type pod struct {
-	id                      schedule.WorkerID
+	id                      event.WorkerID
 	engine                  string
 	node, requests          int
 	started, ready, leaving bool
@@ -65,7 +66,7 @@ type node struct {
 
 func runPerModel(t *Traffic, c ClusterConfig, o Objectives, rule scalingRule) Score {
 	c.Pods = false // Its engines never sleep, so no limit of host memory is in their way.
-	p := &perModel{scalingRule: rule, pods: map[schedule.RequestID]*pod{}, nextSample: epoch.Add(t.From)}
+	p := &perModel{scalingRule: rule, pods: map[event.RequestID]*pod{}, nextSample: epoch.Add(t.From)}
 	for i := range t.Models {
 		p.deployments = append(p.deployments, deployment{model: i, samples: make([]int, scalingWindow/scalingInterval)})
 	}
@@ -77,17 +78,17 @@ func runPerModel(t *Traffic, c ClusterConfig, o Objectives, rule scalingRule) Sc
 func (p *perModel) Next() work.Time { return p.nextSample }
 
 // Step implements scheduler.
-func (p *perModel) Step(now work.Time, ev schedule.Event) []schedule.Command {
+func (p *perModel) Step(now work.Time, ev event.Event) []event.Command {
 	p.out = p.out[:0]
 	switch ev := ev.(type) {
-	case schedule.RequestArrived:
+	case event.RequestArrived:
 		d := &p.deployments[parseNumericName(ev.Model)]
 		d.active, d.queue = d.active+1, append(d.queue, ev.Request)
 		if d.replicas() == 0 {
 			p.addPod(now, d)
 		}
 		p.reconcile(now, d)
-	case schedule.RequestFinished:
+	case event.RequestFinished:
 		d := &p.deployments[p.cluster.traffic.base(p.cluster.requests[ev.Request].Model)]
 		d.active--
 		if x := p.pods[ev.Request]; x != nil {
@@ -96,13 +97,13 @@ func (p *perModel) Step(now work.Time, ev schedule.Event) []schedule.Command {
 			d.queue = without(d.queue, ev.Request)
 		}
 		delete(p.pods, ev.Request)
-	case schedule.EngineObserved:
+	case event.EngineObserved:
 		d := &p.deployments[parseNumericName(ev.EngineName)]
 		for _, x := range d.pods {
 			x.ready = x.ready || x.id == ev.Worker
 		}
 		p.reconcile(now, d)
-	case schedule.Tick:
+	case event.Tick:
 		p.nextSample = now.Add(scalingInterval)
 		for i := range p.deployments {
 			p.autoscale(now, &p.deployments[i])
@@ -159,7 +160,7 @@ func (p *perModel) addPod(now work.Time, d *deployment) {
 	p.nodes[best].usedGPUs += width
 	p.lastPod++
 	d.neededAt = now
-	d.pods = append(d.pods, &pod{id: p.lastPod, node: best, engine: schedule.EngineName(engineName(d.model), int(p.lastPod))})
+	d.pods = append(d.pods, &pod{id: p.lastPod, node: best, engine: event.EngineName(engineName(d.model), int(p.lastPod))})
 }
 
 // reconcile ends the pods that have drained, starts those whose node has joined, and sends each queued request to the
@@ -178,8 +179,8 @@ func (p *perModel) reconcile(now work.Time, d *deployment) {
 		if !x.started && p.nodes[x.node].readyAt <= now {
 			x.started = true
 			p.cluster.addWorker(x.id, strconv.Itoa(x.node), m.devices())
-			p.out = append(p.out, schedule.SetEngineState{
-				Worker: x.id, EngineName: x.engine, State: schedule.Awake,
+			p.out = append(p.out, event.SetEngineState{
+				Worker: x.id, EngineName: x.engine, State: phase.Awake,
 				DeviceCount: m.devices(), GPUMiB: usableMiB, KVMiB: usableMiB - m.Memory.BaseMiB(),
 			})
 		}
@@ -191,7 +192,7 @@ func (p *perModel) reconcile(now work.Time, d *deployment) {
 		}
 		x.requests++
 		p.pods[d.queue[0]] = x
-		p.out = append(p.out, schedule.DispatchRequest{Request: d.queue[0], Worker: x.id, Engine: x.engine})
+		p.out = append(p.out, event.DispatchRequest{Request: d.queue[0], Worker: x.id, Engine: x.engine})
 	}
 }
 

@@ -13,6 +13,7 @@ import (
 	"github.com/gpupool/gpupool/internal/lab/sim"
 	"github.com/gpupool/gpupool/internal/models/control"
 	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 	"github.com/gpupool/gpupool/internal/server/loop"
 	"github.com/gpupool/gpupool/internal/server/loop/query"
 	"github.com/gpupool/gpupool/internal/site/driver/fake"
@@ -145,7 +146,7 @@ func (p *pool) execute(c work.Command) {
 			p.startWorker(id, c.Host, task.Spec)
 		}
 	case c.Action == work.Stop && p.workers[id] != nil:
-		p.inbox = append(p.inbox, schedule.WorkerPreempted{Worker: id, Deadline: p.now.Add(c.Grace)})
+		p.inbox = append(p.inbox, event.WorkerPreempted{Worker: id, Deadline: p.now.Add(c.Grace)})
 	case c.Action == work.Stop:
 		delete(p.running, id)
 		p.applyAfter(min(checkpointTime, c.Grace), engine.ProcessExited{Owner: c.Owner, Exit: work.Exit{Code: 143, Signal: "SIGTERM"}})

@@ -8,7 +8,9 @@ import (
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/cost"
+	"github.com/gpupool/gpupool/internal/models/phase"
 	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 )
 
 // MeasuredModel builds a latency profile from a real model's prefill and decode step times, measured without other
@@ -35,11 +37,11 @@ func Predict(t *Traffic, workers []apitype.ModelGPU) (Score, error) {
 	}
 
 	// First derive each model's sizes and times from its real engines.
-	engines := make([][]schedule.SetEngineState, len(workers))
+	engines := make([][]event.SetEngineState, len(workers))
 	for workerIndex, worker := range workers {
 		for _, e := range worker.Engines {
 			i, inTraffic := byName[e.Model]
-			if !inTraffic || e.State == string(schedule.Cold) {
+			if !inTraffic || e.State == string(phase.Cold) {
 				continue
 			}
 			m := &t.Models[i]
@@ -58,9 +60,9 @@ func Predict(t *Traffic, workers []apitype.ModelGPU) (Score, error) {
 				m.times.FirstSleep = m.times.Sleep
 			}
 			config.ReloadPerGiB = max(config.ReloadPerGiB, ReloadPerGiB(e))
-			command := schedule.SetEngineState{
-				Worker:      schedule.WorkerID(workerIndex + 1),
-				EngineName:  schedule.EngineName(engineName(i), len(engines[workerIndex])),
+			command := event.SetEngineState{
+				Worker:      event.WorkerID(workerIndex + 1),
+				EngineName:  event.EngineName(engineName(i), len(engines[workerIndex])),
 				FirstDevice: e.Device,
 				KVMiB:       kvMiB,
 				OffloadMiB:  e.OffloadMiB,
@@ -80,7 +82,7 @@ func Predict(t *Traffic, workers []apitype.ModelGPU) (Score, error) {
 	simulation := newCluster(t, config, Objectives{TTFT: time.Minute, ITL: time.Second},
 		schedule.New(schedule.Config{WorkerIdleTimeout: 1 << 60, NoPrewarm: true}))
 	for workerIndex, worker := range workers {
-		w := simulation.addWorker(schedule.WorkerID(workerIndex+1), worker.Host, max(len(worker.Devices), 1))
+		w := simulation.addWorker(event.WorkerID(workerIndex+1), worker.Host, max(len(worker.Devices), 1))
 		w.HostMiB = worker.HostCapacityMiB
 		w.DeviceMiB = worker.CapacityMiB
 		w.UsableGPUMiB = worker.CapacityMiB

@@ -96,10 +96,10 @@ func (l *requestLevel) switchModel(gpu int) {
 	g.generation++
 	l.countSwitch(l.now)
 	switchTime := l.costs.switchTime(&l.traffic.Models[m])
-	l.events.add(event{at: l.now.Add(switchTime), gpu: gpu, generation: g.generation})
+	l.events.add(simEvent{at: l.now.Add(switchTime), gpu: gpu, generation: g.generation})
 }
 
-func (l *requestLevel) handleEvent(x event) {
+func (l *requestLevel) handleEvent(x simEvent) {
 	g := l.gpus[x.gpu]
 	if x.generation != g.generation { // The GPU has changed since the event was scheduled.
 		return
@@ -129,5 +129,5 @@ func (l *requestLevel) handleEvent(x event) {
 func (l *requestLevel) scheduleNext(gpu int) {
 	g := l.gpus[gpu]
 	g.generation++
-	l.events.add(event{at: max(g.next(), l.now), gpu: gpu, generation: g.generation})
+	l.events.add(simEvent{at: max(g.next(), l.now), gpu: gpu, generation: g.generation})
 }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 )
 
 // stopwatch measures the CPU time of a scheduler's steps, apart from token reports, which only add to a counter.
@@ -26,8 +27,8 @@ func threadTime() time.Duration {
 	return time.Duration(t.Nano())
 }
 
-func (s *stopwatch) Step(now work.Time, ev schedule.Event) []schedule.Command {
-	if _, tokens := ev.(schedule.TokensGenerated); tokens || now < epoch.Add(leadIn) {
+func (s *stopwatch) Step(now work.Time, ev event.Event) []event.Command {
+	if _, tokens := ev.(event.TokensGenerated); tokens || now < epoch.Add(leadIn) {
 		return s.scheduler.Step(now, ev)
 	}
 	began := threadTime()
@@ -71,10 +72,10 @@ func runAtScale(models int, placed bool) (*stopwatch, time.Duration) {
 	cl := newCluster(t, ClusterConfig{HostMiB: 2000 << 10, Pods: true}, o, s)
 	cl.now = epoch.Add(leadIn - time.Second)
 	for gpu := range models / 8 {
-		w := cl.addWorker(schedule.WorkerID(gpu+1), fmt.Sprint(gpu/8), 1)
+		w := cl.addWorker(event.WorkerID(gpu+1), fmt.Sprint(gpu/8), 1)
 		for i := gpu; placed && i < models; i += models / 8 {
 			kv := t.Models[i].Memory.Size(w.DeviceMiB, w.UsableGPUMiB).KVMiB
-			w.Engines = append(w.Engines, cl.addSleepingEngine(schedule.SetEngineState{Worker: w.ID, EngineName: engineName(i), KVMiB: kv}))
+			w.Engines = append(w.Engines, cl.addSleepingEngine(event.SetEngineState{Worker: w.ID, EngineName: engineName(i), KVMiB: kv}))
 		}
 		cl.send(w.WorkerUpdated)
 	}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 )
 
 // Pool is the GPU pool. Its methods must neither block nor call the Controller.
@@ -31,7 +32,7 @@ type Controller struct {
 
 	pool Pool
 	now  work.Time
-	out  []schedule.Command
+	out  []event.Command
 
 	classes map[string]*class
 	leaving map[work.TaskID]bool // workers that no longer count towards their class
@@ -39,7 +40,7 @@ type Controller struct {
 	retryAt work.Time            // the end of the earliest backoff; 0 if there is none
 
 	floors  map[string]*floor // by pool
-	models  map[string]*schedule.Model
+	models  map[string]*event.Model
 	classOf map[work.TaskID]*class // of the workers that the scheduler knows
 	drained map[work.TaskID]bool   // of those, the ones whose GPUs are cordoned or draining
 	missing []Worker
@@ -50,14 +51,14 @@ type Controller struct {
 func New(s *schedule.Scheduler, pool Pool) *Controller {
 	return &Controller{
 		Scheduler: s, pool: pool, classes: map[string]*class{}, leaving: map[work.TaskID]bool{},
-		floors: map[string]*floor{}, models: map[string]*schedule.Model{},
+		floors: map[string]*floor{}, models: map[string]*event.Model{},
 		classOf: map[work.TaskID]*class{}, drained: map[work.TaskID]bool{},
 	}
 }
 
 // Step applies an event, which may be nil, and returns the commands for workers and requests. They are valid until the
 // next Step.
-func (c *Controller) Step(now work.Time, ev schedule.Event) []schedule.Command {
+func (c *Controller) Step(now work.Time, ev event.Event) []event.Command {
 	c.now, c.out = now, c.out[:0]
 	if ev != nil {
 		c.apply(ev)
@@ -87,29 +88,29 @@ func (c *Controller) Poll() { c.shareAt = 0 }
 func (c *Controller) PoolChanged() { c.stale = true }
 
 // apply passes an event to the scheduler, and notes what it and the commands mean for provisioning.
-func (c *Controller) apply(ev schedule.Event) {
-	if exit, ok := ev.(schedule.WorkerExited); ok && c.Sharing != nil && !c.leaving[exit.Worker] && c.Sharing.WasDismissed(exit.Worker) {
+func (c *Controller) apply(ev event.Event) {
+	if exit, ok := ev.(event.WorkerExited); ok && c.Sharing != nil && !c.leaving[exit.Worker] && c.Sharing.WasDismissed(exit.Worker) {
 		c.giveUp(exit.Worker)
 		exit.Dismissed = true
 		ev = exit
 	}
 	c.observe(ev)
 	switch ev := ev.(type) {
-	case schedule.WorkerUpdated:
+	case event.WorkerUpdated:
 		c.class(ev.Class).forgetFailures(ev.ID)
-	case schedule.DrainWorker:
+	case event.DrainWorker:
 		c.setLeaving(ev.Worker)
-	case schedule.WorkerPreempted:
+	case event.WorkerPreempted:
 		c.setLeaving(ev.Worker)
-	case schedule.WorkerExited:
+	case event.WorkerExited:
 		delete(c.leaving, ev.Worker)
 	}
 	for _, command := range c.Scheduler.Step(c.now, ev) {
 		switch command := command.(type) {
-		case schedule.SetDesiredWorkers:
+		case event.SetDesiredWorkers:
 			cl := c.class(command.Class)
 			cl.desired, cl.spare, c.stale = command.Workers, command.Spare, true
-		case schedule.ReleaseWorker:
+		case event.ReleaseWorker:
 			c.giveUp(command.Worker)
 			c.setLeaving(command.Worker)
 		}

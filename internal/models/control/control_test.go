@@ -8,6 +8,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 	"github.com/gpupool/gpupool/internal/site/unittest"
 )
 
@@ -29,7 +30,7 @@ func TestWorkerThatCannotStartFailsItsRevision(t *testing.T) {
 	} {
 		p := &listedPool{}
 		c := New(schedule.New(schedule.Config{Autoscaled: true}), p)
-		c.Step(1, schedule.ModelsChanged{All: []schedule.Model{{Name: "m", Class: schedule.Class{Name: "new"}, Pinned: true, OnTrial: true}}})
+		c.Step(1, event.ModelsChanged{All: []event.Model{{Name: "m", Class: event.Class{Name: "new"}, Pinned: true, OnTrial: true}}})
 		p.workers = []Worker{w}
 		c.Submitted(1, "new", nil)
 		out, last := c.Step(1, nil), "cancel 1"
@@ -38,8 +39,8 @@ func TestWorkerThatCannotStartFailsItsRevision(t *testing.T) {
 			c.Diagnosed(w, "no such image")
 			out, last = c.Step(1, nil), "diagnose 1"
 		}
-		unittest.Equal(t, "failed", slices.Contains(out, schedule.Command(schedule.RevisionTried{Model: "m", Failure: "no such image"})), true)
-		c.Step(2, schedule.ModelsChanged{})
+		unittest.Equal(t, "failed", slices.Contains(out, event.Command(event.RevisionTried{Model: "m", Failure: "no such image"})), true)
+		c.Step(2, event.ModelsChanged{})
 		unittest.Equal(t, "calls", p.calls, []string{"submit new", last})
 	}
 }
@@ -56,6 +57,6 @@ func TestQueuedWorkerOfARemovedModelIsCancelled(t *testing.T) {
 	pool := &listedPool{workers: []Worker{{ID: 7, Class: "gone"}}}
 	c := New(schedule.New(schedule.Config{Autoscaled: true}), pool)
 	c.PoolChanged()
-	c.Step(1, schedule.ModelsChanged{})
+	c.Step(1, event.ModelsChanged{})
 	unittest.Equal(t, "calls", pool.calls, []string{"cancel 7"})
 }

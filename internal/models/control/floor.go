@@ -9,6 +9,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 	"github.com/gpupool/gpupool/internal/models/schedule/load"
 )
 
@@ -93,7 +94,7 @@ func (f *floor) restore(stored *work.Floor) {
 	f.restored = true
 }
 
-func (f *floor) count(now work.Time, r schedule.RequestArrived) {
+func (f *floor) count(now work.Time, r event.RequestArrived) {
 	f.usedAt, f.modelUsedAt[r.Model] = now, now
 	f.requests.Add(now)
 	if r.Backlog {

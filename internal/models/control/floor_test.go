@@ -7,6 +7,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 	"github.com/gpupool/gpupool/internal/site/unittest"
 )
 
@@ -14,7 +15,7 @@ const monday = work.Time(1000 * time.Hour)
 
 // threeGPUs is the load of a model whose three replicas are always busy.
 func threeGPUs() poolLoad {
-	m := &schedule.Model{Name: "m", MaxReplicas: 4, Class: schedule.Class{Name: "1", Milli: 1000, Request: work.Request{GPUs: 1}}}
+	m := &event.Model{Name: "m", MaxReplicas: 4, Class: event.Class{Name: "1", Milli: 1000, Request: work.Request{GPUs: 1}}}
 	need := func(models []string, maxRate float64) float64 { return 3 * min(maxRate, 1) * float64(len(models)) }
 	return poolLoad{models: []schedule.Demand{{Model: m, AwakeGPUs: 3, Minutes: 10}}, held: 3, desired: 4, need: need}
 }
@@ -22,7 +23,7 @@ func threeGPUs() poolLoad {
 func (f *floor) serve(from work.Time, length time.Duration, users int, batch bool) (last *work.Floor) {
 	for i := range int(length.Seconds()) {
 		now := from.Add(time.Duration(i) * time.Second)
-		f.count(now, schedule.RequestArrived{Model: "m", Key: fmt.Sprint(i % users), Backlog: batch})
+		f.count(now, event.RequestArrived{Model: "m", Key: fmt.Sprint(i % users), Backlog: batch})
 		last = f.update(now, threeGPUs())
 	}
 	return last
@@ -67,14 +68,14 @@ func TestFloorIsLentAndForgotten(t *testing.T) {
 
 func TestFloorCoversPinnedModelsAndTheWidestInUse(t *testing.T) {
 	demand := func(name string, gpus int, fallbacks ...string) schedule.Demand {
-		class := schedule.Class{Name: fmt.Sprint(gpus), Milli: 1000 * gpus, Request: work.Request{GPUs: gpus}}
-		return schedule.Demand{Model: &schedule.Model{Name: name, MaxReplicas: 1, Class: class, FallbackClasses: fallbacks}, AwakeGPUs: 0.5, Minutes: 10}
+		class := event.Class{Name: fmt.Sprint(gpus), Milli: 1000 * gpus, Request: work.Request{GPUs: gpus}}
+		return schedule.Demand{Model: &event.Model{Name: name, MaxReplicas: 1, Class: class, FallbackClasses: fallbacks}, AwakeGPUs: 0.5, Minutes: 10}
 	}
 	pinned := demand("pinned", 1, "2", "4")
 	pinned.Pinned, pinned.Workers = true, []work.TaskID{7}
 	f := newFloor(monday)
-	f.count(monday, schedule.RequestArrived{Model: "wide"})
-	f.count(monday, schedule.RequestArrived{Model: "on the CPU"})
+	f.count(monday, event.RequestArrived{Model: "wide"})
+	f.count(monday, event.RequestArrived{Model: "on the CPU"})
 	got := f.update(monday, poolLoad{need: threeGPUs().need, models: []schedule.Demand{pinned, demand("wide", 2, "4"), demand("unused", 4), demand("on the CPU", 0)}})
 	unittest.Equal(t, "GPUs, pinned GPUs, width", []int{got.GPUs, got.PinnedGPUs, got.Request.GPUs}, []int{2, 1, 2})
 	unittest.Equal(t, "pinned workers", got.PinnedWorkers, pinned.Workers)
@@ -96,7 +97,7 @@ func (f *floor) ask(l poolLoad, minutes int) int {
 	for range minutes {
 		now := max(f.usedAt, monday).Add(time.Minute)
 		for _, d := range l.models {
-			f.count(now, schedule.RequestArrived{Model: d.Name})
+			f.count(now, event.RequestArrived{Model: d.Name})
 		}
 		f.update(now, l)
 	}
@@ -120,7 +121,7 @@ func TestFloorGrowsWhenJobsCameFirst(t *testing.T) {
 func TestOneTryDoesNotRaiseTheFloor(t *testing.T) {
 	for _, workers := range [][]work.TaskID{nil, {2}} {
 		l := twoModels()
-		l.models[1].Class, l.models[1].Minutes, l.models[1].Workers = schedule.Class{Name: "4", Milli: 4000, Request: work.Request{GPUs: 4}}, 1, workers
+		l.models[1].Class, l.models[1].Minutes, l.models[1].Workers = event.Class{Name: "4", Milli: 4000, Request: work.Request{GPUs: 4}}, 1, workers
 		unittest.Equal(t, fmt.Sprint("floor with workers ", workers), newFloor(monday).ask(l, 1), 1)
 	}
 }

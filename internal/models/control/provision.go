@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/work"
-	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 )
 
 // WorkerTenant owns the workers. Its quotas and secrets are those of the endpoint.
@@ -58,9 +58,9 @@ type Shortage struct {
 
 // class is the state of provisioning for a set of interchangeable workers.
 type class struct {
-	schedule.Class
+	event.Class
 	Shortage
-	desired, spare int // see schedule.SetDesiredWorkers
+	desired, spare int // see event.SetDesiredWorkers
 	submitting     bool
 	blocked        bool        // whether it waits for GPUs, as the scheduler was last told
 	retryAt        work.Time   // the end of its backoff; 0 if there is none
@@ -102,13 +102,13 @@ func (c *Controller) provisionAll() {
 		c.retryAt = earliest(c.retryAt, cl.retryAt)
 		hasWorker := slices.ContainsFunc(workers, func(w Worker) bool { return w.Class == name && w.Running })
 		if failure := cmp.Or(cl.Fault, cmp.Or(cl.Pending...).StartFailure); failure != "" && !hasWorker {
-			c.apply(schedule.ClassFailed{Class: name, Failure: failure})
+			c.apply(event.ClassFailed{Class: name, Failure: failure})
 		}
 		blocked := cl.Refused && hasWorker ||
 			len(cl.Pending) > 0 && !slices.ContainsFunc(cl.Pending, func(w Worker) bool { return w.Starting })
 		if blocked != cl.blocked {
 			cl.blocked = blocked
-			c.apply(schedule.ClassBlocked{Class: name, Blocked: blocked})
+			c.apply(event.ClassBlocked{Class: name, Blocked: blocked})
 		}
 	}
 }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 )
 
 // Sharing is the scheduler core's side of sharing GPUs with other tasks. Package engine documents the queries.
@@ -80,7 +81,7 @@ func (c *Controller) share() {
 
 // giveBack empties the workers whose GPUs queued tasks may have, and keeps those that are no longer wanted.
 func (c *Controller) giveBack(pool string, reclaims []work.Reclaim) {
-	var change schedule.WorkersReclaimed
+	var change event.WorkersReclaimed
 	unwanted := map[work.TaskID]schedule.Departure{}
 	for _, d := range c.Departures() {
 		if d.ForTask != 0 && c.classOf[d.Worker].Pool == pool {
@@ -88,7 +89,7 @@ func (c *Controller) giveBack(pool string, reclaims []work.Reclaim) {
 		}
 	}
 	for _, r := range reclaims {
-		why := schedule.Reason{Code: schedule.Reclaimed, Detail: "a queued task needs its GPUs, and the floor does not keep them", ForTask: r.Task}
+		why := event.Reason{Code: event.Reclaimed, Detail: "a queued task needs its GPUs, and the floor does not keep them", ForTask: r.Task}
 		for _, id := range r.Workers {
 			known := unwanted[id]
 			delete(unwanted, id)
@@ -97,9 +98,9 @@ func (c *Controller) giveBack(pool string, reclaims []work.Reclaim) {
 			}
 			c.classOf[id].spareIsSlow = true
 			if r.Spare {
-				change.Wanted = append(change.Wanted, schedule.ReclaimedWorker{Worker: id, Reason: why, By: r.By})
+				change.Wanted = append(change.Wanted, event.ReclaimedWorker{Worker: id, Reason: why, By: r.By})
 			} else {
-				c.apply(schedule.DrainWorker{Worker: id, Reason: why})
+				c.apply(event.DrainWorker{Worker: id, Reason: why})
 			}
 		}
 	}
@@ -176,7 +177,7 @@ func (c *Controller) reportJobs(cl *class) {
 	}
 	if jobs != cl.jobs {
 		cl.jobs = jobs
-		c.apply(schedule.ClassStarved{Class: cl.Name, Jobs: jobs})
+		c.apply(event.ClassStarved{Class: cl.Name, Jobs: jobs})
 	}
 }
 
@@ -204,9 +205,9 @@ func (c *Controller) submitSpare(cl *class) {
 }
 
 // observe notes what an event means for the floors.
-func (c *Controller) observe(ev schedule.Event) {
+func (c *Controller) observe(ev event.Event) {
 	switch ev := ev.(type) {
-	case schedule.ModelsChanged:
+	case event.ModelsChanged:
 		clear(c.models)
 		if c.Sharing != nil && len(c.floors) == 0 { // A pool may have lost its models while the server was down.
 			for _, pool := range c.Sharing.PoolsWithFloor() {
@@ -215,7 +216,7 @@ func (c *Controller) observe(ev schedule.Event) {
 		}
 		c.Poll()
 		for _, cl := range c.classes { // map order is irrelevant: the iterations are independent
-			if !slices.ContainsFunc(ev.All, func(m schedule.Model) bool { return m.Class.Name == cl.Name }) {
+			if !slices.ContainsFunc(ev.All, func(m event.Model) bool { return m.Class.Name == cl.Name }) {
 				cl.withSpare = 0
 			}
 		}
@@ -226,7 +227,7 @@ func (c *Controller) observe(ev schedule.Event) {
 			}
 			c.models[m.Name] = &m
 		}
-	case schedule.RequestArrived:
+	case event.RequestArrived:
 		if m := c.models[ev.Model]; m != nil && !m.Class.Request.NeedsNoGPU() {
 			f := c.floors[m.Class.Pool]
 			f.count(c.now, ev)
@@ -234,7 +235,7 @@ func (c *Controller) observe(ev schedule.Event) {
 				c.reportJobs(cl)
 			}
 		}
-	case schedule.WorkerUpdated:
+	case event.WorkerUpdated:
 		if cl := c.class(ev.Class); c.classOf[ev.ID] == nil {
 			c.classOf[ev.ID], cl.withSpare, cl.spareIsSlow = cl, 0, false
 		}
@@ -242,18 +243,18 @@ func (c *Controller) observe(ev schedule.Event) {
 			c.drained[ev.ID] = isDrained
 			c.Poll()
 		}
-	case schedule.WorkerPreempted:
+	case event.WorkerPreempted:
 		if cl := c.classOf[ev.Worker]; cl != nil && !c.leaving[ev.Worker] {
 			cl.spareIsSlow = true
 			if c.Sharing != nil && c.Sharing.WasDismissed(ev.Worker) {
 				c.giveUp(ev.Worker)
 			}
 		}
-	case schedule.DrainWorker:
+	case event.DrainWorker:
 		c.giveUp(ev.Worker)
-	case schedule.UnloadModel:
+	case event.UnloadModel:
 		c.Poll()
-	case schedule.WorkerExited:
+	case event.WorkerExited:
 		delete(c.classOf, ev.Worker)
 		delete(c.drained, ev.Worker)
 	}

@@ -10,7 +10,9 @@ import (
 
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/cost"
+	"github.com/gpupool/gpupool/internal/models/phase"
 	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 	"github.com/gpupool/gpupool/internal/site/unittest"
 )
 
@@ -46,14 +48,14 @@ func newSharedPool(floors map[string]*work.Floor) *sharedPool {
 	p.c.Sharing = p
 	m := *threeGPUs().models[0].Model
 	m.Memory = cost.Model{CanSleep: true, DeclaredLimitMiB: 30 << 10}
-	p.step(schedule.ModelsChanged{All: []schedule.Model{m}})
+	p.step(event.ModelsChanged{All: []event.Model{m}})
 	return p
 }
 
 // step applies events, polls after each as the server does when the core has changed, and returns the commands as text.
-func (p *sharedPool) step(events ...schedule.Event) (commands string) {
+func (p *sharedPool) step(events ...event.Event) (commands string) {
 	for _, ev := range events {
-		for _, ev := range []schedule.Event{ev, nil} {
+		for _, ev := range []event.Event{ev, nil} {
 			p.c.Poll()
 			commands += fmt.Sprintf("%#v", p.c.Step(p.now, ev))
 		}
@@ -64,10 +66,10 @@ func (p *sharedPool) step(events ...schedule.Event) (commands string) {
 // serveOne adopts worker 1, on which "m" is awake, and has it answer a request.
 func (p *sharedPool) serveOne() {
 	p.workers = []Worker{{ID: 1, Class: "1", Running: true}}
-	p.step(schedule.WorkerUpdated{
+	p.step(event.WorkerUpdated{
 		ID: 1, Class: "1", HostMiB: 1 << 20, DeviceMiB: 80 << 10, UsableGPUMiB: 78 << 10,
-		Engines: []schedule.EngineObserved{{EngineName: "m", State: schedule.Awake, Abilities: schedule.Abilities{CanSleep: true}}},
-	}, schedule.RequestArrived{Request: 1, Model: "m"}, schedule.RequestFinished{Request: 1})
+		Engines: []event.EngineObserved{{EngineName: "m", State: phase.Awake, Abilities: event.Abilities{CanSleep: true}}},
+	}, event.RequestArrived{Request: 1, Model: "m"}, event.RequestFinished{Request: 1})
 }
 
 func TestFloorIsStoredOnceTheCoreIsFree(t *testing.T) {
@@ -78,7 +80,7 @@ func TestFloorIsStoredOnceTheCoreIsFree(t *testing.T) {
 	p.serveOne()
 	unittest.Equal(t, "while the core is busy", p.floors[""].GPUs, 0)
 	p.coreBusy = false
-	p.step(schedule.WorkerUpdated{ID: 2, Class: "1"})
+	p.step(event.WorkerUpdated{ID: 2, Class: "1"})
 	unittest.Equal(t, "afterwards", p.floors[""].GPUs, 1)
 	unittest.Equal(t, "empty workers", p.floors[""].EmptyWorkers, []work.TaskID{2})
 }
@@ -96,17 +98,17 @@ func TestWorkerThatATaskTookIsReplacedWhenGPUsStayFree(t *testing.T) {
 		p := newSharedPool(nil)
 		p.serveOne()
 		p.now = p.now.Add(time.Hour)
-		p.step(schedule.Tick{})
-		var ev schedule.Event = schedule.WorkerPreempted{Worker: 1, Deadline: p.now.Add(time.Minute)}
+		p.step(event.Tick{})
+		var ev event.Event = event.WorkerPreempted{Worker: 1, Deadline: p.now.Add(time.Minute)}
 		if how == "reclaimed" {
 			ev, p.wanted = nil, []work.TaskID{1}
 		}
 		unittest.Contains(t, how, p.step(ev), "ReleaseWorker")
 		p.workers, p.wanted = nil, nil
-		p.step(schedule.WorkerExited{Worker: 1})
+		p.step(event.WorkerExited{Worker: 1})
 
 		p.now, p.spare = p.now.Add(time.Hour), true
-		p.step(schedule.Tick{})
+		p.step(event.Tick{})
 		unittest.Equal(t, how+", between two jobs of a script", p.calls, nil)
 		p.now = p.now.Add(rewarmDelay)
 		p.step(nil)
@@ -121,12 +123,12 @@ func TestWorkerThatATaskTookIsReplacedWhenGPUsStayFree(t *testing.T) {
 
 func TestRequestIsRefusedOnlyWhileNoGPUIsInSight(t *testing.T) {
 	p := newSharedPool(nil)
-	p.step(schedule.RequestArrived{Request: 1, Model: "m", IsLoadCommand: true})
+	p.step(event.RequestArrived{Request: 1, Model: "m", IsLoadCommand: true})
 	p.workers = []Worker{{ID: 1, Class: "1"}}
 	p.c.Submitted(p.now, "1", nil)
-	unittest.Contains(t, "starved", p.step(nil, schedule.RequestArrived{Request: 2, Model: "m"}), "model m has no GPU")
+	unittest.Contains(t, "starved", p.step(nil, event.RequestArrived{Request: 2, Model: "m"}), "model m has no GPU")
 	p.inSight = true
-	unittest.Equal(t, "refused after a task's end", strings.Contains(p.step(schedule.RequestArrived{Request: 3, Model: "m"}), "Reject"), false)
+	unittest.Equal(t, "refused after a task's end", strings.Contains(p.step(event.RequestArrived{Request: 3, Model: "m"}), "Reject"), false)
 }
 
 func TestFloorIsInUseThroughThePausesOfAConversation(t *testing.T) {
@@ -134,7 +136,7 @@ func TestFloorIsInUseThroughThePausesOfAConversation(t *testing.T) {
 	p.serveOne()
 	for _, pause := range []time.Duration{time.Minute, work.FloorQuiet} {
 		p.now = monday.Add(pause)
-		p.step(schedule.Tick{})
+		p.step(event.Tick{})
 		unittest.Equal(t, fmt.Sprint("in use after ", pause), p.floors[""].InUse, pause < work.FloorQuiet)
 	}
 	unittest.Equal(t, "kept for", p.floors[""].Models, []string{"m"})

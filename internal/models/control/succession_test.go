@@ -4,24 +4,24 @@ import (
 	"testing"
 
 	"github.com/gpupool/gpupool/internal/core/work"
-	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 	"github.com/gpupool/gpupool/internal/site/unittest"
 )
 
 func TestOnlyWhatWasLostMayBeRegained(t *testing.T) {
 	for how, c := range map[string]struct {
-		ev   schedule.Event
+		ev   event.Event
 		want int
 	}{
 		"lost":      {nil, 1000},
-		"preempted": {schedule.WorkerPreempted{Worker: 1}, 0},
+		"preempted": {event.WorkerPreempted{Worker: 1}, 0},
 		"cancelled": {nil, 0},
-		"reclaimed": {schedule.DrainWorker{Worker: 1}, 0},
+		"reclaimed": {event.DrainWorker{Worker: 1}, 0},
 	} {
 		p := newSharedPool(nil)
 		p.serveOne()
 		p.dismissed = how == "preempted" || how == "cancelled"
-		p.step(c.ev, schedule.WorkerExited{Worker: 1})
+		p.step(c.ev, event.WorkerExited{Worker: 1})
 		unittest.Equal(t, how, p.floors[""].HadMilli, c.want)
 		unittest.Equal(t, how+", after a restart", newSharedPool(p.floors).floors[""].HadMilli, c.want)
 	}
@@ -30,7 +30,7 @@ func TestOnlyWhatWasLostMayBeRegained(t *testing.T) {
 func TestFailingSuccessorLosesItsRights(t *testing.T) {
 	p := newSharedPool(nil)
 	p.serveOne()
-	p.step(schedule.WorkerUpdated{ID: 1, Class: "1", HostMiB: 1 << 20, DeviceMiB: 80 << 10, UsableGPUMiB: 78 << 10, Cordoned: true})
+	p.step(event.WorkerUpdated{ID: 1, Class: "1", HostMiB: 1 << 20, DeviceMiB: 80 << 10, UsableGPUMiB: 78 << 10, Cordoned: true})
 	unittest.Equal(t, "cordoned", p.floors[""].ReplacedWorkers, []work.TaskID{1})
 	unittest.Equal(t, "what it may regain", p.floors[""].HadMilli, 1000)
 
@@ -49,7 +49,7 @@ func TestSuccessorDoesNotWaitForAWorkerOnABrokenGPUToEnd(t *testing.T) {
 	p.serveOne()
 	p.workers = []Worker{{ID: 1, Class: "1", Starting: true, Missing: true}}
 	p.c.PoolChanged()
-	p.step(schedule.WorkerExited{Worker: 1})
+	p.step(event.WorkerExited{Worker: 1})
 	unittest.Equal(t, "at once", p.calls, []string{"submit 1"})
 	p.workers = []Worker{{ID: 1, Class: "1"}, {ID: 2, Class: "1", Starting: true}}
 	p.c.Submitted(p.now, "1", nil)

@@ -9,7 +9,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/cost"
 	"github.com/gpupool/gpupool/internal/models/engine"
-	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 )
 
@@ -69,7 +69,7 @@ func (t *Ticket) loadAdapter(slot *engineSlot, status protocol.Status) (*engine.
 		delete(slot.adapters, want.Name) // The worker retries only after a desired state has omitted the adapter.
 		link.e.dirty[link] = true
 		link.e.failureByModel[t.Model.Name] = loaded.Failure
-		link.e.adapterTried(t.Model, schedule.RevisionTried{Failure: loaded.Failure})
+		link.e.adapterTried(t.Model, event.RevisionTried{Failure: loaded.Failure})
 		if t.Model.Previous != nil && !t.arrival.IsLoadCommand && !t.fellBack {
 			t.releaseAdapter()
 			t.fellBack = true
@@ -94,7 +94,7 @@ func (t *Ticket) loadAdapter(slot *engineSlot, status protocol.Status) (*engine.
 	}
 	delete(link.e.failureByModel, t.Model.Name)
 	if !t.fellBack {
-		link.e.adapterTried(t.Model, schedule.RevisionTried{Unproven: true})
+		link.e.adapterTried(t.Model, event.RevisionTried{Unproven: true})
 	}
 	return loaded, nil
 }

@@ -5,7 +5,7 @@ import (
 	"slices"
 
 	"github.com/gpupool/gpupool/internal/models/phase"
-	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 )
 
@@ -16,7 +16,7 @@ func (e *Endpoint) AwakeEngines(name string) (all []Engine) {
 		for _, l := range e.workers { // map order is irrelevant: sorted below
 			for _, status := range l.report.Engines {
 				s := l.slots[status.ReplicaName]
-				if s.isAwake(status) && (name == "" || name == schedule.ModelOf(s.ReplicaName)) {
+				if s.isAwake(status) && (name == "" || name == event.ModelOf(s.ReplicaName)) {
 					all = append(all, l.address(s, l.conn.HTTP))
 				}
 			}
@@ -28,5 +28,5 @@ func (e *Endpoint) AwakeEngines(name string) (all []Engine) {
 
 // isAwake reports whether there is an engine that can answer now, and is meant to stay awake.
 func (s *engineSlot) isAwake(status protocol.Status) bool {
-	return s != nil && s.State == schedule.Awake && status.Phase() == phase.Serving && s.port != 0
+	return s != nil && s.State == phase.Awake && status.Phase() == phase.Serving && s.port != 0
 }

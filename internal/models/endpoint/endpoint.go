@@ -18,7 +18,9 @@ import (
 
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/control"
+	"github.com/gpupool/gpupool/internal/models/phase"
 	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 	"github.com/gpupool/gpupool/internal/models/sizing"
 	"github.com/gpupool/gpupool/internal/models/worker/client"
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
@@ -86,8 +88,8 @@ type Options struct {
 	// not block, and may be nil.
 	OnReport func(Task, []protocol.Status)
 	// OnTransition and OnTried pass on the scheduler's commands. They must not block, and may be nil.
-	OnTransition func(schedule.Transition)
-	OnTried      func(schedule.RevisionTried)
+	OnTransition func(event.Transition)
+	OnTried      func(event.RevisionTried)
 	// TasksWillMakeRoom reports whether a queued worker will soon get GPUs that other tasks hold. It may be nil.
 	TasksWillMakeRoom func(worker work.TaskID) bool
 	// Resizer, Sharing and Autoscaled are those of control.Controller.
@@ -116,7 +118,7 @@ type Endpoint struct {
 	workers          map[work.TaskID]*workerLink
 	fresh            map[work.TaskID]bool // workers that started under this endpoint
 	dirty            map[*workerLink]bool // workers whose desired state must be sent again
-	tickets          map[schedule.RequestID]*Ticket
+	tickets          map[event.RequestID]*Ticket
 	cachedMachineMiB map[string]int64 // by host name, the last reliable figure of host memory for engines
 	switches         uint64           // number of engine starts and wakes
 	control          *control.Controller
@@ -140,7 +142,7 @@ func New(o Options) *Endpoint {
 		failureByModel:   map[string]string{},
 		workers:          map[work.TaskID]*workerLink{},
 		dirty:            map[*workerLink]bool{},
-		tickets:          map[schedule.RequestID]*Ticket{},
+		tickets:          map[event.RequestID]*Ticket{},
 		cachedMachineMiB: map[string]int64{},
 		loading:          map[string]bool{},
 		answers:          map[string]answers{},
@@ -182,7 +184,7 @@ func (e *Endpoint) Run(ctx context.Context) {
 			}
 		case <-timer.C:
 			e.applyProgress()
-			e.step(schedule.Tick{})
+			e.step(event.Tick{})
 		case <-sweep:
 			e.applyProgress()
 			e.sweep()
@@ -294,12 +296,12 @@ func (e *Endpoint) setModels(all []*Model) {
 		}
 	}
 
-	models := make([]schedule.Model, len(all))
+	models := make([]event.Model, len(all))
 	for i, m := range all {
 		models[i] = m.schedulerModel()
 		models[i].FallbackClasses = e.fallbackClasses[m.Class.String()]
 	}
-	changed := schedule.ModelsChanged{All: models}
+	changed := event.ModelsChanged{All: models}
 	for _, l := range e.workers { // map order is irrelevant: the iterations are independent
 		if l.registered {
 			changed.Workers = append(changed.Workers, l.describe(nil))
@@ -317,46 +319,46 @@ func (e *Endpoint) setModels(all []*Model) {
 func (e *Endpoint) Catalogue() *Catalogue { return e.catalogue.Load() }
 
 // step gives the scheduler an event and carries out its commands.
-func (e *Endpoint) step(ev schedule.Event) { e.stepAt(e.now(), ev) }
+func (e *Endpoint) step(ev event.Event) { e.stepAt(e.now(), ev) }
 
 // stepAt is step for an event that may have waited. The scheduler's clock never goes back.
-func (e *Endpoint) stepAt(at work.Time, ev schedule.Event) {
+func (e *Endpoint) stepAt(at work.Time, ev event.Event) {
 	e.steppedAt = max(e.steppedAt, at)
 	for _, c := range e.control.Step(e.steppedAt, ev) {
 		switch c := c.(type) {
-		case schedule.SetEngineState:
+		case event.SetEngineState:
 			if l := e.workers[c.Worker]; l != nil {
-				if c.State == schedule.Awake && !statusOf(l.report, c.EngineName).SleepRefused {
+				if c.State == phase.Awake && !statusOf(l.report, c.EngineName).SleepRefused {
 					e.switches++
 				}
 				l.applyCommand(c)
 				e.dirty[l] = true
 			}
-		case schedule.Transition:
+		case event.Transition:
 			if e.OnTransition != nil {
 				e.OnTransition(c)
 			}
-		case schedule.RevisionTried:
+		case event.RevisionTried:
 			if e.OnTried != nil {
 				e.OnTried(c)
 			}
-		case schedule.ProbeEngine:
+		case event.ProbeEngine:
 			e.probe(c)
-		case schedule.Prefetch:
+		case event.Prefetch:
 			if l := e.workers[c.Worker]; l != nil {
 				l.prefetch = c.Model
 				e.dirty[l] = true
 			}
-		case schedule.DispatchRequest:
+		case event.DispatchRequest:
 			if t := e.tickets[c.Request]; t != nil {
 				t.worker, t.engine, t.dispatchedAt = e.workers[c.Worker], c.Engine, time.Now()
 				t.deliver()
 			}
-		case schedule.SetBuffering:
+		case event.SetBuffering:
 			if t := e.tickets[c.Request]; t != nil {
 				t.buffering.Store(c.Enabled)
 			}
-		case schedule.RejectRequest:
+		case event.RejectRequest:
 			if t := e.tickets[c.Request]; t != nil {
 				delete(e.tickets, c.Request)
 				if c.Reason.Code == work.CodeQueueFull && !e.Scheduler.JobsInTheWay(t.arrival.Model).Blocked {
@@ -372,7 +374,7 @@ func (e *Endpoint) stepAt(at work.Time, ev schedule.Event) {
 				}
 				t.respond(reply{err: &work.Error{Code: c.Reason.Code, Msg: c.Reason.Msg, Retry: c.RetryAfter}})
 			}
-		case schedule.ReleaseWorker:
+		case event.ReleaseWorker:
 			if l := e.workers[c.Worker]; l != nil {
 				l.release()
 			}

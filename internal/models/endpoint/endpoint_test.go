@@ -15,7 +15,9 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/cost"
 	"github.com/gpupool/gpupool/internal/models/engine"
+	"github.com/gpupool/gpupool/internal/models/phase"
 	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 	"github.com/gpupool/gpupool/internal/site/unittest"
 )
@@ -51,7 +53,7 @@ func newFixture(t *testing.T, models ...Model) *fixture {
 
 // request queues a request. Its reply stays in the ticket.
 func (f *fixture) request(model string) *Ticket {
-	ticket := f.NewTicket(f.Catalogue().Find(model, ""), schedule.RequestArrived{})
+	ticket := f.NewTicket(f.Catalogue().Find(model, ""), event.RequestArrived{})
 	f.runInLoop(ticket.queue)
 	synctest.Wait()
 	return ticket
@@ -95,7 +97,7 @@ func (f *fixture) report(engines ...protocol.Status) {
 }
 
 func awake(adapters ...engine.LoadedAdapter) protocol.Status {
-	return protocol.Status{ReplicaName: "m", State: schedule.Awake, Port: 1, HostMiB: 100, Adapters: adapters}
+	return protocol.Status{ReplicaName: "m", State: phase.Awake, Port: 1, HostMiB: 100, Adapters: adapters}
 }
 
 // serveOne starts the model "m" for a request, which is then running.
@@ -126,7 +128,7 @@ func TestColdStartAndUnload(t *testing.T) {
 		unittest.Equal(t, "limit", f.desired().LimitMiB, 40000)
 		unittest.Equal(t, "command", f.desired().Engines[0].Command, m.Command)
 		unittest.Equal(t, "has secrets", len(f.desired().Engines[0].SealedSecrets) > 0, true)
-		f.report(protocol.Status{ReplicaName: "m", State: schedule.Cold, ChangingTo: schedule.Awake})
+		f.report(protocol.Status{ReplicaName: "m", State: phase.Cold, ChangingTo: phase.Awake})
 		unittest.Contains(t, "while it starts", f.status("m").Reason, "health check")
 		unittest.Equal(t, "ledger", f.Ledgers()[0].Engines[0].Changes, "awake")
 		unittest.Equal(t, "has an engine", ticket.HasEngine(), true)
@@ -184,7 +186,7 @@ func TestAdoptedEngineKeepsKeyOfItsFirstModel(t *testing.T) {
 		f.request("m")
 		reloaded := awake()
 		reloaded.StartedAs = "first"
-		f.report(reloaded, protocol.Status{ReplicaName: "first", State: schedule.Cold})
+		f.report(reloaded, protocol.Status{ReplicaName: "first", State: phase.Cold})
 		unittest.Equal(t, "key", f.AwakeEngines("m")[0].Key, "key of first")
 		unittest.Equal(t, "slots", len(f.workers[1].slots), 1)
 	})
@@ -197,13 +199,13 @@ func TestRunCommandsBecomeDesiredState(t *testing.T) {
 	l := &workerLink{e: &Endpoint{models: map[string]*Model{"m": new(testModel("m")), "next": &next}}, slots: map[string]*engineSlot{}}
 	l.Devices = []string{"a", "b"}
 	l.report = protocol.Report{ProtocolVersion: protocol.Version, GPUMiB: 500}
-	l.applyCommand(schedule.SetEngineState{EngineName: "m", State: schedule.Awake})
-	l.applyCommand(schedule.SetEngineState{EngineName: "next", State: schedule.Awake, ReloadFrom: "m", FirstDevice: 1, DeviceCount: 1, KVMiB: 200})
+	l.applyCommand(event.SetEngineState{EngineName: "m", State: phase.Awake})
+	l.applyCommand(event.SetEngineState{EngineName: "next", State: phase.Awake, ReloadFrom: "m", FirstDevice: 1, DeviceCount: 1, KVMiB: 200})
 	unittest.Equal(t, "reload", l.slots["next"].Engine, protocol.Engine{
-		ReplicaName: "next", Command: next.Command, State: schedule.Awake, ReloadFrom: "m", Weights: "/next", APIKey: "key of m",
+		ReplicaName: "next", Command: next.Command, State: phase.Awake, ReloadFrom: "m", Weights: "/next", APIKey: "key of m",
 		KVMiB: 200, KVTokens: 200, Placement: protocol.Placement{FirstDevice: 1, DeviceCount: 1},
 	})
-	l.applyCommand(schedule.SetEngineState{EngineName: "next", State: schedule.Awake, KVMiB: 50})
+	l.applyCommand(event.SetEngineState{EngineName: "next", State: phase.Awake, KVMiB: 50})
 	unittest.Equal(t, "a cache that is too small to set", []int64{l.slots["next"].KVMiB, l.slots["next"].GPUMiB}, []int64{0, 500})
 }
 
@@ -331,7 +333,7 @@ func TestLoadAndSleepOnCommand(t *testing.T) {
 		sleeper.CanSleep = true
 		f.report(sleeper)
 		f.Sleep("m")
-		if got := f.desired().Engines[0]; got.State != schedule.Asleep || got.CheckRevision == 0 {
+		if got := f.desired().Engines[0]; got.State != phase.Asleep || got.CheckRevision == 0 {
 			t.Errorf("got %+v, want it asleep, with a check at its next wake", got)
 		}
 	})

@@ -5,7 +5,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/engine"
-	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 )
 
@@ -26,7 +26,7 @@ func (t *Ticket) Answered(from Engine, route string) {
 		}
 		t.e.answers[t.Model.Name] = answers{route: route}
 		t.e.inferenceEnded(from, "")
-		t.e.adapterTried(t.Model, schedule.RevisionTried{})
+		t.e.adapterTried(t.Model, event.RevisionTried{})
 	})
 }
 
@@ -37,7 +37,7 @@ func (t *Ticket) Failed(from Engine, failure string) (hasPeer bool) {
 			a := t.e.answers[m.Name]
 			if a.adapterFailures++; a.adapterFailures >= maxAdapterFailures {
 				a.adapterFailures = 0
-				t.e.adapterTried(m, schedule.RevisionTried{Failure: failure})
+				t.e.adapterTried(m, event.RevisionTried{Failure: failure})
 			}
 			t.e.answers[m.Name] = a
 			return
@@ -50,13 +50,13 @@ func (t *Ticket) Failed(from Engine, failure string) (hasPeer bool) {
 
 func (e *Endpoint) inferenceEnded(from Engine, failure string) {
 	if l := e.workers[work.TaskID(from.Worker)]; l != nil && l.slots[from.Name] != nil && l.slots[from.Name].instance == from.Instance {
-		e.step(schedule.InferenceEnded{Worker: l.workerID(), EngineName: from.Name, Failure: failure})
+		e.step(event.InferenceEnded{Worker: l.workerID(), EngineName: from.Name, Failure: failure})
 	}
 }
 
 // adapterTried reports on the revision of an adapter, which the scheduler does not know. One that fails with nothing to
 // return to is tried again by its next request.
-func (e *Endpoint) adapterTried(m *Model, outcome schedule.RevisionTried) {
+func (e *Endpoint) adapterTried(m *Model, outcome event.RevisionTried) {
 	if m.Base != "" && m.Unproven && e.OnTried != nil && (outcome.Failure == "" || m.Previous != nil) {
 		outcome.Model, outcome.Launch = m.Name, m.AdapterID
 		e.OnTried(outcome)
@@ -64,13 +64,13 @@ func (e *Endpoint) adapterTried(m *Model, outcome schedule.RevisionTried) {
 }
 
 // probe asks a worker to probe an engine.
-func (e *Endpoint) probe(c schedule.ProbeEngine) {
+func (e *Endpoint) probe(c event.ProbeEngine) {
 	l := e.workers[c.Worker]
 	if l == nil || l.slots[c.EngineName] == nil {
 		return
 	}
 	s := l.slots[c.EngineName]
-	s.Probe.Inference = engine.Inference{Route: e.answers[schedule.ModelOf(c.EngineName)].route, Model: s.upstreamName}
+	s.Probe.Inference = engine.Inference{Route: e.answers[event.ModelOf(c.EngineName)].route, Model: s.upstreamName}
 	if next := statusOf(l.report, c.EngineName).Probed.Round + 1; next != s.Probe.Round {
 		s.Probe.Round, e.dirty[l] = next, true
 	}
@@ -79,6 +79,6 @@ func (e *Endpoint) probe(c schedule.ProbeEngine) {
 // forwardProbe tells the scheduler what a probe that it asked for has settled.
 func (l *workerLink) forwardProbe(status protocol.Status, before protocol.ProbeResult) {
 	if p := status.Probed; p.Round > before.Round && (p.Answered || p.Failure != "") {
-		l.e.step(schedule.InferenceEnded{Worker: l.workerID(), EngineName: status.ReplicaName, Failure: p.Failure, IsProbe: true})
+		l.e.step(event.InferenceEnded{Worker: l.workerID(), EngineName: status.ReplicaName, Failure: p.Failure, IsProbe: true})
 	}
 }

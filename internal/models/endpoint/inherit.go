@@ -3,7 +3,7 @@ package endpoint
 import (
 	"slices"
 
-	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 )
 
@@ -11,8 +11,8 @@ import (
 func (l *workerLink) inheritRequests() {
 	for _, status := range l.report.Engines {
 		for range status.Inherited {
-			id := schedule.RequestID(l.e.lastRequest.Add(1))
-			l.inherited = append(l.inherited, schedule.InheritedRequest{Request: id, EngineName: status.ReplicaName})
+			id := event.RequestID(l.e.lastRequest.Add(1))
+			l.inherited = append(l.inherited, event.InheritedRequest{Request: id, EngineName: status.ReplicaName})
 		}
 	}
 }
@@ -24,7 +24,7 @@ func (l *workerLink) finishInherited(r protocol.Report) {
 		seen[x.EngineName]++
 		if seen[x.EngineName] > statusOf(r, x.EngineName).Inherited {
 			l.inherited = slices.Delete(l.inherited, i, i+1)
-			l.e.step(schedule.RequestFinished{Request: x.Request})
+			l.e.step(event.RequestFinished{Request: x.Request})
 		}
 	}
 }
@@ -33,7 +33,7 @@ func (l *workerLink) finishInherited(r protocol.Report) {
 func (e *Endpoint) countInherited(model string) (n int) {
 	for _, l := range e.workers { // map order is irrelevant: a sum
 		for _, x := range l.inherited {
-			if schedule.ModelOf(x.EngineName) == model {
+			if event.ModelOf(x.EngineName) == model {
 				n++
 			}
 		}

@@ -5,7 +5,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/phase"
 	"github.com/gpupool/gpupool/internal/site/unittest"
 )
 
@@ -34,9 +34,9 @@ func TestPausedRequestOfAnEarlierLeaderWakesItsEngine(t *testing.T) {
 		f := newFixture(t, testModel("m"))
 		f.request("m").Finish()
 		status := awake()
-		status.State, status.CanSleep, status.CanSleepMidRequest, status.Inherited = schedule.Asleep, true, true, 1
+		status.State, status.CanSleep, status.CanSleepMidRequest, status.Inherited = phase.Asleep, true, true, 1
 		f.report(status)
-		unittest.Equal(t, "state", f.desired().Engines[0].State, schedule.Awake)
+		unittest.Equal(t, "state", f.desired().Engines[0].State, phase.Awake)
 		unittest.Equal(t, "running", f.status("m").Running, 1)
 	})
 }

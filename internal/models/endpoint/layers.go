@@ -8,7 +8,8 @@ import (
 
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/models/cost"
-	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/phase"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 	"github.com/gpupool/gpupool/internal/models/sizing"
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 )
@@ -23,7 +24,7 @@ func (l *workerLink) indexes() (all []int) {
 	return all
 }
 
-// usableByDevice returns schedule.WorkerUpdated.UsableByDevice.
+// usableByDevice returns event.WorkerUpdated.UsableByDevice.
 func (l *workerLink) usableByDevice() (all []int64) {
 	for _, mib := range l.report.DeviceMiB {
 		all = append(all, max(cost.Usable(mib), 1))
@@ -67,9 +68,9 @@ func (l *workerLink) hasNeighbour(s protocol.Status) bool {
 }
 
 // addSplit completes the event of an engine that splits layers.
-func (l *workerLink) addSplit(ev *schedule.EngineObserved, s protocol.Status) {
+func (l *workerLink) addSplit(ev *event.EngineObserved, s protocol.Status) {
 	m := l.e.modelOf(s.ReplicaName)
-	if m == nil || s.State != schedule.Awake || s.LeftMiB == 0 {
+	if m == nil || s.State != phase.Awake || s.LeftMiB == 0 {
 		return
 	}
 	if usable := l.usableByDevice(); s.DeviceMiB != nil && s.FirstDevice+len(s.DeviceMiB) <= len(usable) {
@@ -92,7 +93,7 @@ func (l *workerLink) addSplit(ev *schedule.EngineObserved, s protocol.Status) {
 }
 
 // provedTooSmallMiB returns the free memory of an engine's GPUs if it had them to itself and needed more, or else 0.
-func (l *workerLink) provedTooSmallMiB(ev schedule.EngineObserved, noRemedyLeft bool) int64 {
+func (l *workerLink) provedTooSmallMiB(ev event.EngineObserved, noRemedyLeft bool) int64 {
 	s := statusOf(l.report, ev.EngineName)
 	if ev.OutOfMemory && noRemedyLeft || ev.Squeezed && (s.KVMiB == 0 || s.SizedItself) && !l.hasNeighbour(s) {
 		// The driver's verdict lags, so a program that has just come must not make its whole GPU seem too small.
@@ -110,7 +111,7 @@ func (e *Endpoint) whyOnCPU(m *Model) (why string) {
 	for _, l := range e.workers { // map order is irrelevant: a maximum
 		for _, s := range l.report.Engines {
 			switch {
-			case schedule.ModelOf(s.ReplicaName) != m.Name || s.State != schedule.Awake:
+			case event.ModelOf(s.ReplicaName) != m.Name || s.State != phase.Awake:
 			case m.Memory.SplitsLayers:
 				why = max(why, l.whyOnCPU(m, s))
 			case s.GPUMiB == cost.NoGPUMiB && m.GPUs == "" && !m.Class.Request.NeedsNoGPU():

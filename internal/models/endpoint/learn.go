@@ -4,7 +4,7 @@ import (
 	"cmp"
 
 	"github.com/gpupool/gpupool/internal/models/cost"
-	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 )
 
@@ -28,7 +28,7 @@ type LearnedMemory struct {
 }
 
 // publishLearnedMemory passes the scheduler's current memory figures for a model to Model.OnMemoryLearned.
-func (l *workerLink) publishLearnedMemory(ev schedule.EngineObserved) {
+func (l *workerLink) publishLearnedMemory(ev event.EngineObserved) {
 	m := l.e.modelOf(ev.EngineName)
 	if m == nil || m.OnMemoryLearned == nil {
 		return

@@ -5,7 +5,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/control"
-	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 )
 
 // This file loads and unloads models on command, and fails requests that no worker can serve.
@@ -20,7 +20,7 @@ func (e *Endpoint) Load(m *Model) {
 		if e.loading[m.Name] {
 			return
 		}
-		t := e.NewTicket(m, schedule.RequestArrived{IsLoadCommand: true})
+		t := e.NewTicket(m, event.RequestArrived{IsLoadCommand: true})
 		e.loading[m.Name] = true
 		delete(e.failureByModel, m.Name)
 		e.control.Retry(m.Class.String())
@@ -43,7 +43,7 @@ func (e *Endpoint) awaitLoad(ctx context.Context, t *Ticket) {
 
 // Unload stops a model's engines once their requests have finished, and returns without waiting.
 func (e *Endpoint) Unload(name string) {
-	e.runInLoopAndWait(func() { e.step(schedule.UnloadModel{Model: name}) })
+	e.runInLoopAndWait(func() { e.step(event.UnloadModel{Model: name}) })
 }
 
 // Sleep puts a model's idle engines to sleep, and returns without waiting. Their next wake is checked.
@@ -51,12 +51,12 @@ func (e *Endpoint) Sleep(name string) {
 	e.runInLoopAndWait(func() {
 		for _, l := range e.workers { // map order is irrelevant: the iterations are independent
 			for replica, s := range l.slots { // map order is irrelevant: as above
-				if schedule.ModelOf(replica) == name {
+				if event.ModelOf(replica) == name {
 					s.CheckRevision = l.revision
 				}
 			}
 		}
-		e.step(schedule.SleepModel{Model: name})
+		e.step(event.SleepModel{Model: name})
 	})
 }
 
@@ -88,7 +88,7 @@ func (t *Ticket) refuseStart(reason string) {
 
 func (t *Ticket) refuse(err *work.Error) {
 	delete(t.e.tickets, t.arrival.Request)
-	t.e.step(schedule.RequestFinished{Request: t.arrival.Request})
+	t.e.step(event.RequestFinished{Request: t.arrival.Request})
 	t.respond(reply{err: err})
 }
 

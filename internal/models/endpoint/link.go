@@ -8,7 +8,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/phase"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 	"github.com/gpupool/gpupool/internal/models/worker/client"
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 )
@@ -33,7 +34,7 @@ type workerLink struct {
 
 	registered bool // it has reported, and the scheduler knows it
 	report     protocol.Report
-	inherited  []schedule.InheritedRequest
+	inherited  []event.InheritedRequest
 	capacity   capacity // as the scheduler was last told
 }
 
@@ -42,7 +43,7 @@ type engineSlot struct {
 	// Engine keeps the command that the engine was started with, so that a change of the model does not restart it
 	// under running requests. Its StateRevision is 0 until the current State has been sent to the worker.
 	protocol.Engine
-	observed     schedule.EngineObserved // as the scheduler was last told
+	observed     event.EngineObserved // as the scheduler was last told
 	usage        protocol.Usage
 	upstreamName string                    // of its revision
 	port         int                       // of the present instance
@@ -64,13 +65,13 @@ func (e *Endpoint) newLink(t Task) *workerLink {
 	return l
 }
 
-func (l *workerLink) workerID() schedule.WorkerID { return l.ID.TaskID() }
+func (l *workerLink) workerID() event.WorkerID { return l.ID.TaskID() }
 
 // isCurrent reports whether the link has been neither removed nor replaced.
 func (l *workerLink) isCurrent() bool { return l.e.workers[l.workerID()] == l }
 
 // modelOf returns the model of an engine, or nil if that has been removed.
-func (e *Endpoint) modelOf(engine string) *Model { return e.models[schedule.ModelOf(engine)] }
+func (e *Endpoint) modelOf(engine string) *Model { return e.models[event.ModelOf(engine)] }
 
 // lacksEngineIsolation reports whether the worker, being from an earlier release, cannot give each engine separate
 // GPUs, secrets and a Unix user. All its engines then inherit the worker's.
@@ -115,12 +116,12 @@ func (l *workerLink) newSlot(name string) *engineSlot {
 }
 
 // applyCommand applies a command of the scheduler to the desired state.
-func (l *workerLink) applyCommand(c schedule.SetEngineState) {
+func (l *workerLink) applyCommand(c event.SetEngineState) {
 	s := l.slots[c.EngineName]
 	switch {
-	case s == nil && c.State == schedule.Cold: // There is nothing to stop.
+	case s == nil && c.State == phase.Cold: // There is nothing to stop.
 		return
-	case s == nil || s.State == schedule.Cold && c.State != schedule.Cold: // A new engine starts.
+	case s == nil || s.State == phase.Cold && c.State != phase.Cold: // A new engine starts.
 		s = l.newSlot(c.EngineName)
 		s.OffloadMiB = c.OffloadMiB
 		if c.DeviceCount < len(l.Devices) { // Without a placement, the engine gets all the worker's GPUs.
@@ -149,16 +150,16 @@ func (l *workerLink) applyCommand(c schedule.SetEngineState) {
 	s.GPUMiB = c.GPUMiB
 	s.KVMiB = c.KVMiB
 	s.Busy = c.Busy
-	if l.prefetch == schedule.ModelOf(c.EngineName) { // It has been acted on, and must not apply to a later sleep.
+	if l.prefetch == event.ModelOf(c.EngineName) { // It has been acted on, and must not apply to a later sleep.
 		l.prefetch = ""
 	}
 	s.ToDisk = c.ToDisk
-	s.StateRevision = 0            // not sent yet
-	if c.State != schedule.Awake { // A sleep empties the cache.
+	s.StateRevision = 0         // not sent yet
+	if c.State != phase.Awake { // A sleep empties the cache.
 		s.usage.KV = 0
 		s.TryLoader = "" // That was for one wake.
 	}
-	s.observed = schedule.EngineObserved{State: s.observed.State} // Forward the next report even if it equals the last one.
+	s.observed = event.EngineObserved{State: s.observed.State} // Forward the next report even if it equals the last one.
 }
 
 // sendDesiredState queues the desired state for the worker.
@@ -174,7 +175,7 @@ func (l *workerLink) sendDesiredState() {
 		if s.StateRevision == 0 {
 			s.StateRevision = desired.Revision
 		}
-		if s.State != schedule.Cold {
+		if s.State != phase.Cold {
 			s.Adapters, s.MayRefuseSleep = s.wantedAdapters(desired.Revision), true
 			l.followPauseChecks(s)
 			desired.Engines = append(desired.Engines, s.Engine)
@@ -183,7 +184,7 @@ func (l *workerLink) sendDesiredState() {
 	// List the model that starts next as cold, so that the worker can prefetch its weights.
 	if m, s := l.e.models[l.prefetch], l.slots[l.prefetch]; l.canRun(m) && (s == nil || s.ToDisk) {
 		next := m.engineSpec()
-		next.State = schedule.Cold
+		next.State = phase.Cold
 		desired.Engines = append(desired.Engines, next)
 	}
 	l.conn.Send(desired)
@@ -227,7 +228,7 @@ func (e *Endpoint) AwaitWorkers() {
 
 // SleepToDisk has a model's idle engines sleep without a copy of their weights, and returns without waiting.
 func (e *Endpoint) SleepToDisk(name string) {
-	e.runInLoopAndWait(func() { e.step(schedule.SleepModel{Model: name, ToDisk: true}) })
+	e.runInLoopAndWait(func() { e.step(event.SleepModel{Model: name, ToDisk: true}) })
 }
 
 // TryLoader is SleepToDisk, and has the engines that it puts to sleep wake with another loader, once. It does nothing
@@ -238,16 +239,16 @@ func (e *Endpoint) TryLoader(name, loader string) (able bool) {
 		for _, l := range e.workers { // map order is irrelevant: all are treated alike
 			for _, status := range l.report.Engines {
 				switch s := l.slots[status.ReplicaName]; {
-				case s == nil || schedule.ModelOf(status.ReplicaName) != name:
+				case s == nil || event.ModelOf(status.ReplicaName) != name:
 				case !status.CanTryLoader:
 					return
-				case s.State == schedule.Awake:
+				case s.State == phase.Awake:
 					awake = append(awake, &s.Engine)
 				}
 			}
 		}
 		able = true
-		e.step(schedule.SleepModel{Model: name, ToDisk: true})
+		e.step(event.SleepModel{Model: name, ToDisk: true})
 		for _, s := range awake {
 			if s.ToDisk {
 				s.TryLoader = loader // It is sent with the wake.

@@ -12,7 +12,9 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/models/phase"
 	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
@@ -68,8 +70,8 @@ func TestRequestForDyingEngineGetsTheNext(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		o := singleWorker{written: make(chan string, 1000)}
 		e := o.start(t)
-		e.reportEngine(protocol.Status{State: schedule.Awake, Port: 1})
-		e.reportEngine(protocol.Status{State: schedule.Awake, ChangingTo: schedule.Cold, Port: 1})
+		e.reportEngine(protocol.Status{State: phase.Awake, Port: 1})
+		e.reportEngine(protocol.Status{State: phase.Awake, ChangingTo: phase.Cold, Port: 1})
 		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second) // later a worker that idles may start it by itself
 		defer cancel()
 		go func() {
@@ -77,15 +79,15 @@ func TestRequestForDyingEngineGetsTheNext(t *testing.T) {
 			for len(o.written) > 0 {
 				<-o.written
 			}
-			e.reportEngine(protocol.Status{State: schedule.Cold, Failure: "it died"})
+			e.reportEngine(protocol.Status{State: phase.Cold, Failure: "it died"})
 			for said := range o.written {
 				if strings.Contains(said, `"state":"awake"`) {
-					e.reportEngine(protocol.Status{State: schedule.Awake, Port: 2})
+					e.reportEngine(protocol.Status{State: phase.Awake, Port: 2})
 					return
 				}
 			}
 		}()
-		got, err := e.NewTicket(e.Catalogue().Find("m", ""), schedule.RequestArrived{}).WaitForEngine(ctx)
+		got, err := e.NewTicket(e.Catalogue().Find("m", ""), event.RequestArrived{}).WaitForEngine(ctx)
 		close(o.written)
 		if err != nil || got.URL != "http://127.0.0.1:2" {
 			t.Errorf("got %q, %v", got.URL, err)
@@ -105,7 +107,7 @@ func TestNoDesiredStateBeforeFirstReport(t *testing.T) {
 				t.Errorf("the worker received %s, want only keep-alives", said)
 			}
 		}
-		e.reportEngine(protocol.Status{State: schedule.Awake, Port: 1})
+		e.reportEngine(protocol.Status{State: phase.Awake, Port: 1})
 		synctest.Wait()
 		if len(o.written) != 1 {
 			t.Errorf("the desired state was sent %d times", len(o.written))
@@ -118,9 +120,9 @@ func TestRequestBeforeFirstReport(t *testing.T) {
 		e := singleWorker{written: make(chan string, 100)}.start(t)
 		go func() {
 			time.Sleep(time.Second)
-			e.reportEngine(protocol.Status{State: schedule.Awake, Port: 1})
+			e.reportEngine(protocol.Status{State: phase.Awake, Port: 1})
 		}()
-		if got, err := e.NewTicket(e.Catalogue().Find("m", ""), schedule.RequestArrived{}).WaitForEngine(t.Context()); err != nil || got.Instance == "" {
+		if got, err := e.NewTicket(e.Catalogue().Find("m", ""), event.RequestArrived{}).WaitForEngine(t.Context()); err != nil || got.Instance == "" {
 			t.Errorf("got %+v, %v", got, err)
 		}
 	})
@@ -152,7 +154,7 @@ func TestDesiredStateIsResentAfterReconnect(t *testing.T) {
 func TestCacheUseIsShown(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		e := singleWorker{written: make(chan string, 100)}.start(t)
-		e.reportEngine(protocol.Status{State: schedule.Awake, Port: 1})
+		e.reportEngine(protocol.Status{State: phase.Awake, Port: 1})
 		e.runInLoopAndWait(func() { e.workers[1].applyUsage(protocol.Usage{Engine: "m", KV: 0.5, Queries: 4, Hits: 3}) })
 		if all, _ := e.Statuses(); all["m"].Cache == nil || *all["m"].Cache != (apitype.ModelCache{KVUse: 0.5, PrefixHits: 0.75}) {
 			t.Errorf("got %+v", all["m"].Cache)
@@ -164,7 +166,7 @@ func TestSleeperOnDiskIsReadAheadOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		o := singleWorker{written: make(chan string, 1000)}
 		e := o.start(t)
-		e.reportEngine(protocol.Status{State: schedule.Asleep, OnDisk: true, Port: 1})
+		e.reportEngine(protocol.Status{State: phase.Asleep, OnDisk: true, Port: 1})
 		readsAhead := func(change func(*workerLink)) (listedCold bool) {
 			e.runInLoopAndWait(func() {
 				change(e.workers[1])
@@ -176,14 +178,14 @@ func TestSleeperOnDiskIsReadAheadOnce(t *testing.T) {
 			return listedCold
 		}
 		if !readsAhead(func(l *workerLink) {
-			l.applyCommand(schedule.SetEngineState{EngineName: "m", State: schedule.Asleep, ToDisk: true})
+			l.applyCommand(event.SetEngineState{EngineName: "m", State: phase.Asleep, ToDisk: true})
 			l.prefetch = "m"
 		}) {
 			t.Error("a sleeper's files are not read ahead")
 		}
 		if readsAhead(func(l *workerLink) {
-			l.applyCommand(schedule.SetEngineState{EngineName: "m", State: schedule.Awake})
-			l.applyCommand(schedule.SetEngineState{EngineName: "m", State: schedule.Asleep, ToDisk: true})
+			l.applyCommand(event.SetEngineState{EngineName: "m", State: phase.Awake})
+			l.applyCommand(event.SetEngineState{EngineName: "m", State: phase.Asleep, ToDisk: true})
 		}) {
 			t.Error("they are read again at its next sleep")
 		}

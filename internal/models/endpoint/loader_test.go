@@ -4,7 +4,7 @@ import (
 	"testing"
 	"testing/synctest"
 
-	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/phase"
 	"github.com/gpupool/gpupool/internal/site/unittest"
 )
 
@@ -24,7 +24,7 @@ func TestLoaderIsTriedForOneWake(t *testing.T) {
 		f.report(running)
 		unittest.Equal(t, "accepted", f.TryLoader("m", "auto"), true)
 		resting := running
-		resting.State, resting.OnDisk = schedule.Asleep, true
+		resting.State, resting.OnDisk = phase.Asleep, true
 		f.report(resting)
 		f.Load(f.Catalogue().Find("m", ""))
 		unittest.Equal(t, "loader of the wake", f.desired().Engines[0].TryLoader, "auto")

@@ -7,6 +7,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/phase"
 	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 )
 
@@ -16,7 +17,7 @@ const (
 	// moveGrace is how long a drain waits without any start under way, before it concludes that there is no room.
 	moveGrace = 10 * time.Second
 	// moveTimeout bounds the emptying of a worker, whatever holds it up.
-	moveTimeout = schedule.DefaultStartTimeout
+	moveTimeout = event.DefaultStartTimeout
 	// successorPatience is how long a drain waits for a job that is known to make room. It covers a borrower's default
 	// minimum run time.
 	successorPatience = 15 * time.Minute
@@ -30,7 +31,7 @@ type maintenance struct {
 	stuckFor    time.Duration // of that, since a start was last under way
 	awaitedFor  time.Duration // for which it has waited for a job to make room, which does not count as draining
 	obsoleteAt  time.Time     // when its replacement last began
-	obsolete    bool          // see schedule.WorkerUpdated
+	obsolete    bool          // see event.WorkerUpdated
 }
 
 // advanceDrains ends the drains whose models have nowhere to go, at a quiet moment or a deadline. It runs every
@@ -54,7 +55,7 @@ func (e *Endpoint) advanceDrains() {
 		case l.drainingFor >= moveTimeout:
 			go e.cancel(id)
 		case l.stuckFor >= schedule.QuietDeadline, l.stuckFor >= moveGrace && !l.hasLongRequest():
-			e.step(schedule.DrainWorker{Worker: id, Reason: schedule.Reason{Code: schedule.Operator, Detail: "its GPU is being drained"}})
+			e.step(event.DrainWorker{Worker: id, Reason: event.Reason{Code: event.Operator, Detail: "its GPU is being drained"}})
 		}
 	}
 }

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 )
 
 // A worker that stops answering is missing. The scheduler forgets it as if it had ended, so its requests go elsewhere and
@@ -67,7 +67,7 @@ func (l *workerLink) markMissing() {
 	e.Log.Warn("a model worker cannot be reached, and is replaced", "task", l.workerID(), "host", l.Host, "err", l.pingErr)
 	next.reachability = reachability{pingErr: l.pingErr, missingSince: time.Now(), cancelAt: time.Now().Add(missingTimeout)}
 	for name := range l.slots { // map order is irrelevant: a set
-		next.lostModels = append(next.lostModels, schedule.ModelOf(name))
+		next.lostModels = append(next.lostModels, event.ModelOf(name))
 	}
 	l.conn.Abort(l.pingErr)
 	e.removeWorker(l, l.describeUnreachable())

@@ -11,7 +11,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/cost"
 	"github.com/gpupool/gpupool/internal/models/engine"
-	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 	"github.com/gpupool/gpupool/internal/site/people"
 )
@@ -26,7 +26,7 @@ type Model struct {
 	Class         Class
 	UnreadyReason string   // why it cannot be started now, or ""
 	Unprepared    bool     // it has no command yet, so the scheduler does not know it
-	FilesOn       []string // see schedule.Model
+	FilesOn       []string // see event.Model
 	Hosts         []string // likewise
 
 	TTFTLimit time.Duration // time-to-first-token SLO
@@ -74,7 +74,7 @@ type Model struct {
 	GPUIndexes []int    // the GPUs that each of those has, if there is no choice
 	AsksForCPU bool     // its command keeps a part of it off the GPUs
 
-	cachedModel *schedule.Model // schedulerModel's result, cached by Finalize
+	cachedModel *event.Model // schedulerModel's result, cached by Finalize
 }
 
 // AsAdapter is the adapter as its engines know it, or the zero value for a model with engines of its own.
@@ -181,14 +181,14 @@ func hasSlot(indexes []int, r work.Request) bool {
 // (1/7) is assumed.
 func (c Class) milli() int { return cmp.Or(c.Request.GPUs*1000, c.Request.Milli, 1000/7) }
 
-func (m *Model) schedulerModel() schedule.Model {
+func (m *Model) schedulerModel() event.Model {
 	if m.cachedModel != nil {
 		return *m.cachedModel
 	}
 	t, _ := m.Timeouts() // The server has checked them.
-	x := schedule.Model{
+	x := event.Model{
 		Name:         m.Name,
-		Class:        schedule.Class{Name: m.Class.String(), Pool: m.Class.Pool, Milli: m.Class.milli(), Request: m.Class.Request},
+		Class:        event.Class{Name: m.Class.String(), Pool: m.Class.Pool, Milli: m.Class.milli(), Request: m.Class.Request},
 		Launch:       m.Launch,
 		OnTrial:      m.Previous != nil,
 		OnePerHost:   m.hasFixedName(),

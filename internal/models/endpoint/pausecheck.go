@@ -4,7 +4,7 @@ import (
 	"slices"
 
 	"github.com/gpupool/gpupool/client/apitype"
-	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 )
 
@@ -29,7 +29,7 @@ func (e *Endpoint) worstPauseCheck(m *Model) (worst protocol.PauseCheck) {
 	}
 	for _, l := range e.workers { // map order is irrelevant: a maximum
 		for _, s := range l.report.Engines {
-			if schedule.ModelOf(s.ReplicaName) != m.Name {
+			if event.ModelOf(s.ReplicaName) != m.Name {
 				continue
 			}
 			c := s.PauseCheck

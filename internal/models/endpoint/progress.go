@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/work"
-	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 )
 
 // progressBatch is how many reports of progress may wait before the loop is woken for them.
@@ -21,7 +21,7 @@ type progressQueue struct {
 
 type progressReport struct {
 	at    work.Time
-	event schedule.TokensGenerated
+	event event.TokensGenerated
 }
 
 // add returns the number of reports that wait.
@@ -44,7 +44,7 @@ func (q *progressQueue) take() (reports []progressReport) {
 func (t *Ticket) Progress(tokens int, buffered time.Duration) {
 	e, isFirst := t.e, !t.progressed
 	t.progressed = true
-	waiting := e.progress.add(progressReport{e.now(), schedule.TokensGenerated{Request: t.arrival.Request, Tokens: tokens, Buffered: buffered}})
+	waiting := e.progress.add(progressReport{e.now(), event.TokensGenerated{Request: t.arrival.Request, Tokens: tokens, Buffered: buffered}})
 	if !isFirst && waiting < progressBatch {
 		return
 	}

@@ -15,6 +15,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/cost"
 	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 	"github.com/gpupool/gpupool/internal/site/runner"
 	"github.com/gpupool/gpupool/internal/site/unittest"
 )
@@ -39,7 +40,7 @@ func TestRetryAfterFollowsForecast(t *testing.T) {
 			e := New(Options{Pool: pool, Scheduler: schedule.New(schedule.Config{Autoscaled: true})})
 			go e.Run(t.Context())
 			e.ReplaceModels([]Model{{ModelSpec: apitype.ModelSpec{Name: "m"}}})
-			_, err := e.NewTicket(e.Catalogue().Find("m", ""), schedule.RequestArrived{}).WaitForEngine(t.Context())
+			_, err := e.NewTicket(e.Catalogue().Find("m", ""), event.RequestArrived{}).WaitForEngine(t.Context())
 			if refused, is := errors.AsType[*work.Error](err); !is || refused.Code != work.CodeQueueFull || refused.Retry.Round(time.Second) != x.after {
 				t.Errorf("got %v, want a queue-full error with a retry after %s", err, x.after)
 			}
@@ -102,7 +103,7 @@ func (c *scriptedPool) after(t *testing.T, d time.Duration) (asked int, why stri
 	e := New(Options{Pool: c, Scheduler: schedule.New(schedule.Config{QueueTimeout: -1, Autoscaled: true}), Log: slog.New(slog.DiscardHandler)})
 	go e.Run(t.Context())
 	e.ReplaceModels([]Model{{ModelSpec: apitype.ModelSpec{Name: "m"}}})
-	go e.NewTicket(e.Catalogue().Find("m", ""), schedule.RequestArrived{}).WaitForEngine(t.Context()) //nolint:errcheck // it waits
+	go e.NewTicket(e.Catalogue().Find("m", ""), event.RequestArrived{}).WaitForEngine(t.Context()) //nolint:errcheck // it waits
 	time.Sleep(d)
 	all, _ := e.Statuses()
 	c.mu.Lock()
@@ -157,7 +158,7 @@ func TestWorkersOfOldImagesGetTheirModelsSecrets(t *testing.T) {
 	m.Name, m.Secrets = "m", []string{"TOKEN"}
 	e, class := New(Options{}), m.Class.String()
 	e.models = map[string]*Model{"m": m}
-	e.tickets[1] = e.NewTicket(m, schedule.RequestArrived{})
+	e.tickets[1] = e.NewTicket(m, event.RequestArrived{})
 	for _, outdated := range []bool{false, true} {
 		e.hasLegacyWorker[class] = outdated
 		if got := e.workerSecrets(m.Class); len(got) > 0 != outdated {

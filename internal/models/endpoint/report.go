@@ -9,7 +9,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/models/cost"
 	"github.com/gpupool/gpupool/internal/models/phase"
-	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 )
 
@@ -32,7 +32,7 @@ func (l *workerLink) applyReport(r protocol.Report) {
 		l.e.OnReport(l.Task, r.Engines)
 	}
 
-	var existing []schedule.EngineObserved
+	var existing []event.EngineObserved
 	if first {
 		l.markFound()
 		l.inheritRequests()
@@ -67,14 +67,14 @@ func (l *workerLink) applyReport(r protocol.Report) {
 	for _, s := range r.Engines {
 		l.forwardProbe(s, statusOf(before, s.ReplicaName).Probed)
 		if s.PauseCheck != statusOf(before, s.ReplicaName).PauseCheck { // The scheduler may have heard of no change.
-			l.publishLearnedMemory(schedule.EngineObserved{EngineName: s.ReplicaName})
+			l.publishLearnedMemory(event.EngineObserved{EngineName: s.ReplicaName})
 		}
 		if s.Stalled != statusOf(before, s.ReplicaName).Stalled {
-			l.e.step(schedule.StartStalled{Worker: l.workerID(), EngineName: s.ReplicaName, Stalled: s.Stalled})
+			l.e.step(event.StartStalled{Worker: l.workerID(), EngineName: s.ReplicaName, Stalled: s.Stalled})
 		}
 	}
 	if !r.ExitDeadline.IsZero() && !r.ExitDeadline.Equal(before.ExitDeadline) {
-		l.e.step(schedule.WorkerPreempted{Worker: l.workerID(), Deadline: l.e.now().Add(time.Until(r.ExitDeadline))})
+		l.e.step(event.WorkerPreempted{Worker: l.workerID(), Deadline: l.e.now().Add(time.Until(r.ExitDeadline))})
 	}
 
 	// A ticket is a client's request. Those dispatched to this worker can proceed if their engine is now ready.
@@ -87,17 +87,17 @@ func (l *workerLink) applyReport(r protocol.Report) {
 
 // applyUsage forwards an engine's load to the scheduler, unless the engine is being put to sleep or stopped.
 func (l *workerLink) applyUsage(u protocol.Usage) {
-	if s := l.slots[u.Engine]; s != nil && s.State == schedule.Awake && l.isCurrent() {
+	if s := l.slots[u.Engine]; s != nil && s.State == phase.Awake && l.isCurrent() {
 		s.usage = u
-		l.e.step(schedule.EngineUsage{Worker: l.workerID(), EngineName: u.Engine, KVCacheUsage: u.KV, QueuedInEngine: u.Waiting})
+		l.e.step(event.EngineUsage{Worker: l.workerID(), EngineName: u.Engine, KVCacheUsage: u.KV, QueuedInEngine: u.Waiting})
 	}
 }
 
 // describe returns the worker's capacity, and which models it can run.
-func (l *workerLink) describe(existing []schedule.EngineObserved) schedule.WorkerUpdated {
+func (l *workerLink) describe(existing []event.EngineObserved) event.WorkerUpdated {
 	also := l.classify()
 	c := l.capacity
-	w := schedule.WorkerUpdated{
+	w := event.WorkerUpdated{
 		ID:              l.workerID(),
 		Class:           l.Class,
 		AlsoClasses:     also,
@@ -136,7 +136,7 @@ func (l *workerLink) describe(existing []schedule.EngineObserved) schedule.Worke
 }
 
 // adoptEngines takes what a worker already runs as its desired state.
-func (l *workerLink) adoptEngines() (all []schedule.EngineObserved) {
+func (l *workerLink) adoptEngines() (all []event.EngineObserved) {
 	for _, status := range l.report.Engines {
 		if status.Phase() == phase.Stopped {
 			continue
@@ -173,25 +173,25 @@ func (l *workerLink) forwardEngineState(s *engineSlot) {
 	acknowledged := s.StateRevision != 0 && l.report.Revision >= s.StateRevision
 	// A failure is stale if it predates the current request to wake the engine.
 	staleFailure := l.report.ProtocolVersion > 0 && status.Failure != "" &&
-		status.StateRevision < s.StateRevision && s.State == schedule.Awake
+		status.StateRevision < s.StateRevision && s.State == phase.Awake
 	ev := l.engineEvent(status)
-	alreadyReported := ev == s.observed && ev.State != schedule.Cold
+	alreadyReported := ev == s.observed && ev.State != phase.Cold
 	if !acknowledged || staleFailure || status.ChangingTo != "" || alreadyReported {
 		return
 	}
-	stillCold := ev.State == schedule.Cold && cmp.Or(s.observed.State, schedule.Cold) == schedule.Cold
-	if stillCold && ev.Failure == "" && s.State == schedule.Awake {
+	stillCold := ev.State == phase.Cold && cmp.Or(s.observed.State, phase.Cold) == phase.Cold
+	if stillCold && ev.Failure == "" && s.State == phase.Awake {
 		return // Its start has not begun.
 	}
 
 	s.observed = ev
-	model := schedule.ModelOf(s.ReplicaName)
+	model := event.ModelOf(s.ReplicaName)
 	switch {
-	case ev.Failure != "" && s.State != schedule.Cold:
+	case ev.Failure != "" && s.State != phase.Cold:
 		l.e.failureByModel[model] = ev.Failure
-	case ev.SwitchFailure != "" && ev.State == schedule.Cold:
+	case ev.SwitchFailure != "" && ev.State == phase.Cold:
 		l.e.failureByModel[model] = ev.SwitchFailure
-	case ev.State == schedule.Awake:
+	case ev.State == phase.Awake:
 		delete(l.e.failureByModel, model)
 		// If the size of the weights was unknown, the engine has downloaded them by now.
 		if m := l.e.models[model]; m != nil && m.Memory.CanSetKVSize && m.Memory.WeightsMiB == 0 && l.e.OnDownloaded != nil {
@@ -200,21 +200,21 @@ func (l *workerLink) forwardEngineState(s *engineSlot) {
 	}
 
 	// Drop the slot of an engine that has failed, or that has stopped and is not meant to be awake.
-	if ev.State == schedule.Cold && (ev.Failure != "" || s.State != schedule.Awake) {
+	if ev.State == phase.Cold && (ev.Failure != "" || s.State != phase.Awake) {
 		delete(l.slots, s.ReplicaName)
 		l.e.dirty[l] = true
 	}
 	l.e.step(ev)
 	l.publishLearnedMemory(ev)
-	if ev.State == schedule.Cold {
+	if ev.State == phase.Cold {
 		l.e.requeue(l, s.ReplicaName)
 	}
 }
 
 // engineEvent converts a reported status to a scheduler event. Workers of protocol version 0 report no abilities, so
 // the model says whether the engine can sleep.
-func (l *workerLink) engineEvent(s protocol.Status) schedule.EngineObserved {
-	ev := schedule.EngineObserved{
+func (l *workerLink) engineEvent(s protocol.Status) event.EngineObserved {
+	ev := event.EngineObserved{
 		Worker:      l.workerID(),
 		EngineName:  s.ReplicaName,
 		State:       s.State,
@@ -227,7 +227,7 @@ func (l *workerLink) engineEvent(s protocol.Status) schedule.EngineObserved {
 		OffloadMiB:  s.OffloadMiB,
 		SizedItself: s.SizedItself,
 		OnDisk:      s.OnDisk,
-		Abilities: schedule.Abilities{
+		Abilities: event.Abilities{
 			CanSleep:             s.CanSleep,
 			CanSleepMidRequest:   s.CanSleepMidRequest,
 			CanReloadWeights:     s.CanReloadWeights,
@@ -264,7 +264,7 @@ func statusOf(r protocol.Report, replicaName string) protocol.Status {
 			return s
 		}
 	}
-	return protocol.Status{ReplicaName: replicaName, State: schedule.Cold}
+	return protocol.Status{ReplicaName: replicaName, State: phase.Cold}
 }
 
 // capacity is the memory that the scheduler may allocate to a worker's engines.

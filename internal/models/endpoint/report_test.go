@@ -7,7 +7,8 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/work"
-	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/phase"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 	"github.com/gpupool/gpupool/internal/site/unittest"
 )
@@ -19,8 +20,8 @@ func TestWhatAStartTellsTheServer(t *testing.T) {
 		m.Memory.CanSetKVSize, m.UpstreamName = true, "upstream"
 		m.OnMemoryLearned = func(l LearnedMemory) { told = append(told, l.CannotSleep) }
 		f := newFixture(t, m)
-		f.OnTransition = func(c schedule.Transition) { told = append(told, c.Phase.String()) }
-		f.OnTried = func(c schedule.RevisionTried) { told = append(told, "tried"+c.Failure) }
+		f.OnTransition = func(c event.Transition) { told = append(told, c.Phase.String()) }
+		f.OnTried = func(c event.RevisionTried) { told = append(told, "tried"+c.Failure) }
 		f.OnDownloaded = func(string) { told = append(told, "downloaded") }
 		f.request("m")
 		f.report()
@@ -41,7 +42,7 @@ func TestSliceIsTooSmallOnceNoRemedyIsLeft(t *testing.T) {
 		f := newFixture(t, m)
 		f.request("m")
 		f.report()
-		f.report(protocol.Status{ReplicaName: "m", State: schedule.Cold, Failure: "CUDA out of memory", OutOfMemory: true})
+		f.report(protocol.Status{ReplicaName: "m", State: phase.Cold, Failure: "CUDA out of memory", OutOfMemory: true})
 		unittest.Equal(t, "slice", tooSmall, 40000)
 	})
 }
@@ -53,7 +54,7 @@ func TestMachineCapacityIsFreePlusHeldMemory(t *testing.T) {
 	}
 	l, neighbour := e.workers[1], e.workers[2]
 	unittest.Equal(t, "at rest", e.refreshMachineCapacity(l), 1200)
-	l.report.HostFreeMiB, neighbour.report.Engines[0].ChangingTo = 500, schedule.Asleep
+	l.report.HostFreeMiB, neighbour.report.Engines[0].ChangingTo = 500, phase.Asleep
 	unittest.Equal(t, "while a copy is made", e.refreshMachineCapacity(l), 1200)
 	l.report.HostFreeMiB = 0
 	unittest.Equal(t, "unknown", e.refreshMachineCapacity(l), 0)
@@ -97,7 +98,7 @@ func TestSuspendedStartIsShownAsStarting(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFixture(t, testModel("m"))
 		f.request("m")
-		f.report(protocol.Status{ReplicaName: "m", State: schedule.Asleep, StartSuspended: true})
+		f.report(protocol.Status{ReplicaName: "m", State: phase.Asleep, StartSuspended: true})
 		unittest.Equal(t, "state", f.status("m").State, "cold")
 	})
 }

@@ -10,7 +10,7 @@ import (
 	"strings"
 
 	"github.com/gpupool/gpupool/internal/models/engine"
-	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 	"github.com/gpupool/gpupool/internal/models/sizing"
 )
 
@@ -59,7 +59,7 @@ func (e *Endpoint) lacksAdapter(adapter *Model) bool {
 	}
 	for _, l := range e.workers { // map order is irrelevant: any will do
 		for name, s := range l.slots { // map order is irrelevant: any will do
-			if schedule.ModelOf(name) == base.Name && s.Launch != base.Launch &&
+			if event.ModelOf(name) == base.Name && s.Launch != base.Launch &&
 				(s.LoRA.Rank < base.LoRA.Rank || base.LoRA.All != nil && !slices.Contains(s.LoRA.All, adapter.AsAdapter())) {
 				return true
 			}

@@ -7,7 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/phase"
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 )
 
@@ -81,7 +81,7 @@ func (e *Endpoint) reportStallTimes() {
 					slot.OutputEpoch, e.dirty[link] = epoch, true
 				}
 			case slot.StallTimeout < 0: // A negative timeout disables stall detection.
-			case slot.transport.waiting.Load() > 0 && slot.State == schedule.Awake && slot.observed.State == schedule.Awake:
+			case slot.transport.waiting.Load() > 0 && slot.State == phase.Awake && slot.observed.State == phase.Awake:
 				// Waiting counts only while both the desired and the observed state are awake.
 				slot.transport.waitSinceOutput += watchInterval
 			}

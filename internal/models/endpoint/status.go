@@ -9,7 +9,7 @@ import (
 	"github.com/gpupool/gpupool/internal/models/cost"
 	"github.com/gpupool/gpupool/internal/models/engine"
 	"github.com/gpupool/gpupool/internal/models/phase"
-	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 )
 
@@ -24,7 +24,7 @@ func (e *Endpoint) Statuses() (all map[string]apitype.Model, switches uint64) {
 		// Count the requests. Each has a ticket, and counts as running once it has been given an engine.
 		for _, t := range e.tickets { // map order is irrelevant: a sum
 			s := all[t.Model.Name]
-			s.State = string(schedule.Cold)
+			s.State = string(phase.Cold)
 			if t.engineDelivered {
 				s.Running++
 			} else {
@@ -43,7 +43,7 @@ func (e *Endpoint) Statuses() (all map[string]apitype.Model, switches uint64) {
 //
 // The API calls replicas Copies. A replica's Changes is the state that it is changing to, and Why is its failure.
 func (e *Endpoint) withState(m *Model, s apitype.Model) apitype.Model {
-	const cold, asleep, awake = string(schedule.Cold), string(schedule.Asleep), string(schedule.Awake)
+	const cold, asleep, awake = string(phase.Cold), string(phase.Asleep), string(phase.Awake)
 	s.State = cold
 	s.Copies = e.replicas(m)
 	s.Running += e.countInherited(m.Name)
@@ -97,11 +97,11 @@ func (e *Endpoint) withState(m *Model, s apitype.Model) apitype.Model {
 func (e *Endpoint) replicas(m *Model) (all []apitype.ModelCopy) {
 	for _, worker := range e.workers { // map order is irrelevant: sorted below
 		for _, replica := range worker.report.Engines {
-			if schedule.ModelOf(replica.ReplicaName) != m.engineName() {
+			if event.ModelOf(replica.ReplicaName) != m.engineName() {
 				continue
 			}
 			if replica.StartSuspended { // It was paused partway through its start, so show it as still starting.
-				replica.State, replica.ChangingTo = schedule.Cold, schedule.Awake
+				replica.State, replica.ChangingTo = phase.Cold, phase.Awake
 			}
 			liveOrFailed := replica.Phase() != phase.Stopped || replica.Failure != ""
 			if liveOrFailed && (m.Base == "" || hasAdapter(replica, m.AsAdapter())) {
@@ -135,7 +135,7 @@ func (e *Endpoint) DescribeSleep(model string) (sentences []string) {
 		}
 		for _, l := range e.workers { // map order is irrelevant: sorted below
 			for _, s := range l.report.Engines {
-				if schedule.ModelOf(s.ReplicaName) != model {
+				if event.ModelOf(s.ReplicaName) != model {
 					continue
 				}
 				if s.LoaderFailure != "" {
@@ -159,7 +159,7 @@ func (e *Endpoint) cacheOf(model string) (c *apitype.ModelCache) {
 	var kv, hits, queries float64
 	for _, l := range e.workers { // map order is irrelevant: sums
 		for _, s := range l.slots { // map order is irrelevant: sums
-			if schedule.ModelOf(s.usage.Engine) == model {
+			if event.ModelOf(s.usage.Engine) == model {
 				kv = max(kv, s.usage.KV)
 				hits += float64(s.usage.Hits)
 				queries += float64(s.usage.Queries)
@@ -171,7 +171,7 @@ func (e *Endpoint) cacheOf(model string) (c *apitype.ModelCache) {
 }
 
 // addTimes adds the times of the ways in which an engine can sleep.
-func addTimes(x *apitype.ModelEngine, m *Model, can schedule.Abilities, times cost.Times) {
+func addTimes(x *apitype.ModelEngine, m *Model, can event.Abilities, times cost.Times) {
 	if assumed := m.Memory.ExpectedTimes(); can.CanSleep {
 		x.AssumedSwitchS = (assumed.Sleep + assumed.Wake).Seconds()
 	}
@@ -225,7 +225,7 @@ func (e *Endpoint) Ledgers() (all []apitype.ModelGPU) {
 					addTimes(&x, m, entry.Abilities, entry.Times)
 				}
 				// An engine that should be cold and is still listed is stopping.
-				if entry.Desired != entry.State || entry.Desired == schedule.Cold {
+				if entry.Desired != entry.State || entry.Desired == phase.Cold {
 					x.Changes = string(entry.Desired)
 				}
 				g.Engines = append(g.Engines, x)

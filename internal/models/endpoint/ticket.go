@@ -9,7 +9,8 @@ import (
 
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/engine"
-	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/phase"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 )
 
 // Ticket follows one request through the scheduler. Its owner must call Finish.
@@ -20,7 +21,7 @@ import (
 type Ticket struct {
 	Model     *Model
 	e         *Endpoint
-	arrival   schedule.RequestArrived
+	arrival   event.RequestArrived
 	reply     chan reply
 	buffering atomic.Bool
 
@@ -48,7 +49,7 @@ type Engine struct {
 	Client http.RoundTripper
 
 	Worker   uint64 // the task that runs it
-	Name     string // on that worker; see schedule.ModelOf
+	Name     string // on that worker; see event.ModelOf
 	Instance string // differs for each engine process, and after each reload of weights
 
 	UpstreamName string // see apitype.ModelSpec
@@ -59,8 +60,8 @@ type Engine struct {
 
 // NewTicket returns a ticket for a request, and fills in its ID and model. The request is not queued until
 // WaitForEngine is called.
-func (e *Endpoint) NewTicket(m *Model, arrival schedule.RequestArrived) *Ticket {
-	arrival.Request = schedule.RequestID(e.lastRequest.Add(1))
+func (e *Endpoint) NewTicket(m *Model, arrival event.RequestArrived) *Ticket {
+	arrival.Request = event.RequestID(e.lastRequest.Add(1))
 	arrival.Model = m.engineName()
 	return &Ticket{Model: m, e: e, arrival: arrival, reply: make(chan reply, 1)}
 }
@@ -164,7 +165,7 @@ func (t *Ticket) HasEngine() (has bool) {
 func (e *Endpoint) hasEngine(model string) bool {
 	for _, l := range e.workers { // map order is irrelevant: any will do
 		for name, s := range l.slots { // map order is irrelevant: any will do
-			if schedule.ModelOf(name) == model && s.State != schedule.Cold {
+			if event.ModelOf(name) == model && s.State != phase.Cold {
 				return true
 			}
 		}
@@ -181,6 +182,6 @@ func (t *Ticket) Finish() {
 	t.e.runInLoop(func() {
 		t.releaseAdapter()
 		delete(t.e.tickets, t.arrival.Request)
-		t.e.step(schedule.RequestFinished{Request: t.arrival.Request})
+		t.e.step(event.RequestFinished{Request: t.arrival.Request})
 	})
 }

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/work"
-	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 )
 
@@ -74,7 +74,7 @@ func (e *Endpoint) removeWorker(l *workerLink, failure string) {
 		e.OnReport(l.Task, nil)
 	}
 	if l.registered {
-		e.step(schedule.WorkerExited{Worker: l.workerID(), Failure: failure})
+		e.step(event.WorkerExited{Worker: l.workerID(), Failure: failure})
 	}
 	l.finishInherited(protocol.Report{})
 	e.requeue(l, "")

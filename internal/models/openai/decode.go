@@ -13,18 +13,18 @@ const maxPattern = 1 << 10
 // eventDecoder decodes the events of one stream. Nearly every event equals the one before it, apart from its generated
 // text. Accounting asks only whether that text is empty, so such an event is compared instead of decoded.
 type eventDecoder struct {
-	last event
+	last streamEvent
 	// pattern is the JSON of last, without the characters of its text, which began at textAt. It is empty if last has no text.
 	pattern []byte
 	textAt  int
 }
 
 // decode returns nil if data is not JSON. The event is valid until the next call, and may have the text of an earlier one.
-func (d *eventDecoder) decode(data []byte) *event {
+func (d *eventDecoder) decode(data []byte) *streamEvent {
 	if d.repeats(data) {
 		return &d.last
 	}
-	d.last, d.pattern = event{}, d.pattern[:0]
+	d.last, d.pattern = streamEvent{}, d.pattern[:0]
 	if err := json.Unmarshal(data, &d.last); err != nil {
 		// After a type mismatch, Unmarshal has still decoded the other fields, so the event is usable.
 		if _, wrongType := errors.AsType[*json.UnmarshalTypeError](err); !wrongType {

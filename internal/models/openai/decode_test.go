@@ -25,7 +25,7 @@ func eventsWithText() []string {
 }
 
 // accounted reduces an event's texts to whether they are empty.
-func accounted(e *event) *event {
+func accounted(e *streamEvent) *streamEvent {
 	if e == nil {
 		return nil
 	}
@@ -53,7 +53,7 @@ func FuzzEventDecoder(f *testing.F) {
 		var d eventDecoder
 		a, b := strings.Replace(format, "%s", first, 1), strings.Replace(format, "%s", second, 1)
 		for _, data := range []string{a, b, a, second, b, format} {
-			want := new(event)
+			want := new(streamEvent)
 			err := json.Unmarshal([]byte(data), want)
 			if _, wrongType := errors.AsType[*json.UnmarshalTypeError](err); err != nil && !wrongType {
 				want = nil

@@ -123,9 +123,9 @@ func (f *eventFilter) takeTokens() (n int) {
 	return n
 }
 
-// event is what accounting needs of an event, in any of the APIs. Of its texts, use only whether they are empty: see
+// streamEvent is what accounting needs of an event, in any of the APIs. Of its texts, use only whether they are empty: see
 // eventDecoder.
-type event struct {
+type streamEvent struct {
 	Type    string `json:"type"` // Anthropic's API and /v1/responses
 	Choices []struct {
 		Text  string `json:"text"`
@@ -146,7 +146,7 @@ type event struct {
 	} `json:"response"`
 }
 
-func (e *event) hasToken() bool {
+func (e *streamEvent) hasToken() bool {
 	for _, c := range e.Choices {
 		if c.Text != "" || c.Delta.Content != "" || c.Delta.Reasoning != "" || c.Delta.ReasoningContent != "" ||
 			len(c.Delta.ToolCalls) > len("null") { // The raw JSON is neither absent, null nor [].
@@ -200,7 +200,7 @@ func (f *eventFilter) observe(data []byte) bool {
 //
 // Anthropic's streams (message_start) must always have a final event. OpenAI's need one only if the response is
 // close-delimited, because otherwise HTTP's own framing reveals a crash.
-func (f *eventFilter) trackEnd(e *event) {
+func (f *eventFilter) trackEnd(e *streamEvent) {
 	switch e.Type {
 	case "message_start", "content_block_start": // llama.cpp omits the former if its first token is part of a character.
 		f.expectsEnd = true

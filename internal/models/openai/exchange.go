@@ -16,7 +16,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/endpoint"
 	"github.com/gpupool/gpupool/internal/models/engine"
-	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 	"github.com/gpupool/gpupool/internal/models/slo"
 )
 
@@ -57,7 +57,7 @@ var errEngineLost = errors.New("the engine is gone")
 
 // proxy gets the request answered and fills in x.usage. It returns http.ErrAbortHandler if the response
 // is incomplete and has no way to say so, and endpoint.ErrStopped if the next leader has answered.
-func (x *exchange) proxy(w http.ResponseWriter, arrival schedule.RequestArrived) error {
+func (x *exchange) proxy(w http.ResponseWriter, arrival event.RequestArrived) error {
 	m := x.model
 	x.usage = Usage{
 		Model:  m.Name,

@@ -19,7 +19,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/gpupool/gpupool/internal/models/endpoint"
-	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 )
 
 // Limits for health and metrics requests. The timeout matters because an engine may be put to sleep while it answers.
@@ -99,7 +99,7 @@ func scrape(ctx context.Context, e endpoint.Engine) (all []*dto.MetricFamily) {
 	if err != nil || resp.StatusCode != http.StatusOK {
 		return nil
 	}
-	served := schedule.ModelOf(e.Name)
+	served := event.ModelOf(e.Name)
 	for name, family := range families { // map order is irrelevant: the gatherer sorts them
 		family.Help = &name // Help texts differ between engine versions, and the gatherer drops conflicting ones.
 		for _, m := range family.GetMetric() {

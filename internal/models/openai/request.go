@@ -17,7 +17,7 @@ import (
 
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/work"
-	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 )
 
 // Limits of a request's body.
@@ -131,7 +131,7 @@ func (x *exchange) readRequest(w http.ResponseWriter, admitted *admission) error
 func (x *exchange) urlNamesModel() bool { return x.modelInPath != "" || x.r.URL.Query().Has("model") }
 
 // prepare parses and routes a request that has been read, and returns what the scheduler needs to know of it.
-func (x *exchange) prepare() (arrival schedule.RequestArrived, err error) {
+func (x *exchange) prepare() (arrival event.RequestArrived, err error) {
 	q := &x.req
 	if q.spool != nil { // Read a large body back from disk. The lock keeps only one of those in memory at a time.
 		x.gateway.memory.parsing.Lock()
@@ -164,14 +164,14 @@ func (x *exchange) prepare() (arrival schedule.RequestArrived, err error) {
 	}
 	// A model that cannot start is still served by an engine that it already has, unless it is a LoRA adapter (m.Base).
 	// The ticket is created only to check for such an engine, and queues nothing.
-	if m.UnreadyReason != "" && (m.Base != "" || !x.gateway.Endpoint.NewTicket(m, schedule.RequestArrived{}).HasEngine()) {
+	if m.UnreadyReason != "" && (m.Base != "" || !x.gateway.Endpoint.NewTicket(m, event.RequestArrived{}).HasEngine()) {
 		return arrival, Refusal(work.CodeUnavailable, "model "+m.Name+" cannot start: "+m.WhyUnready(), time.Second)
 	}
 
 	q.applyPresets(m, x.modelInPath)
-	arrival = schedule.RequestArrived{
+	arrival = event.RequestArrived{
 		PromptTokens: q.promptTokens(),
-		Worker:       schedule.WorkerID(x.worker),
+		Worker:       event.WorkerID(x.worker),
 		Engine:       x.replica,
 		Tenant:       x.caller.Tenant,
 		Key:          x.caller.Key,

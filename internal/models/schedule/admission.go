@@ -8,6 +8,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/phase"
 	"github.com/gpupool/gpupool/internal/models/schedule/capacity"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 )
 
 // Admission control. When an engine's KV cache is full, requests wait in the gateway instead of inside the engine. In
@@ -72,7 +73,7 @@ func (e *engine) canAdmit() bool {
 // The estimate needs correcting because the scheduler knows neither the tokenizer nor which prefixes are shared.
 //
 // It reports whether the model has queued requests, which the new figures may allow to be dispatched.
-func (s *Scheduler) recordUsage(ev EngineUsage) bool {
+func (s *Scheduler) recordUsage(ev event.EngineUsage) bool {
 	e := s.engine(ev.Worker, ev.EngineName)
 	if e == nil || !e.isServing() {
 		return false

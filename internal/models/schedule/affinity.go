@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/models/phase"
 	"github.com/gpupool/gpupool/internal/models/schedule/load"
 )
 
@@ -96,7 +97,7 @@ func (r *request) boundTo(e *engine) bool {
 	// An empty r.Engine matches any engine of the worker.
 	namesEngine := r.Worker == e.worker.ID && cmp.Or(r.Engine, e.name) == e.name
 	// The binding lapses if the engine is leaving, or if pinned (always awake) models leave it no memory to wake.
-	return namesEngine && e.Started() && e.usable() && (e.Desired() == Awake || !e.blockedByPinned())
+	return namesEngine && e.Started() && e.usable() && (e.Desired() == phase.Awake || !e.blockedByPinned())
 }
 
 // hasBoundRequests reports whether queued requests need this replica rather than any of the model's.

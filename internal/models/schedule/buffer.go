@@ -7,6 +7,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/phase"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 )
 
 // An engine is paused when it is put to sleep with requests in flight, so that another model can use its GPU memory.
@@ -40,7 +41,7 @@ func (e *engine) mayBePaused() bool {
 func (s *Scheduler) updateBuffering(r *request) {
 	if enabled := r.engine.bufferingSince != 0; enabled != r.buffering {
 		r.buffering = enabled
-		s.emit(SetBuffering{r.Request, enabled})
+		s.emit(event.SetBuffering{Request: r.Request, Enabled: enabled})
 	}
 }
 

@@ -3,6 +3,8 @@ package schedule
 import (
 	"fmt"
 	"slices"
+
+	"github.com/gpupool/gpupool/internal/models/phase"
 )
 
 // check returns the first invariant of the scheduler's own state that does not hold.
@@ -60,7 +62,7 @@ func (w *worker) check(place func(*request, string) error) error {
 		return fmt.Errorf("worker %d is overbooked: %d MiB of %d", w.ID, booked, w.capacity())
 	}
 	// An engine may turn out larger than its estimate, but then no idle sleeper is kept beside it.
-	if _, free := w.hostMemory.freeMiB(); free < 0 && slices.ContainsFunc(w.engines, func(e *engine) bool { return e.State() == Asleep && e.evictable() }) {
+	if _, free := w.hostMemory.freeMiB(); free < 0 && slices.ContainsFunc(w.engines, func(e *engine) bool { return e.State() == phase.Asleep && e.evictable() }) {
 		return fmt.Errorf("host %s is overbooked by %d MiB", w.Host, -free)
 	}
 	return nil

@@ -7,6 +7,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/schedule/capacity"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 )
 
 // class is a set of interchangeable workers. A worker is a task that holds GPUs and
@@ -15,7 +16,7 @@ import (
 // A slot is the GPUs that one engine of the class runs on. Each of the class's own
 // workers is one slot, and a worker of a fallback class with more GPUs provides several.
 type class struct {
-	Class
+	event.Class
 	workers           []*worker
 	meanStartDuration time.Duration // moving average over its models, for those that have not started yet
 
@@ -30,9 +31,9 @@ type class struct {
 	widens      bool             // the plan wants it to get the GPUs of narrower workers
 	maxReplicas int              // of its models in use
 
-	desired           SetDesiredWorkers // as last sent
-	cause             capacity.Cause    // of desired
-	awaitingGPUsSince work.Time         // since when the pool has had no GPU for another worker; 0 if not waiting
+	desired           event.SetDesiredWorkers // as last sent
+	cause             capacity.Cause          // of desired
+	awaitingGPUsSince work.Time               // since when the pool has had no GPU for another worker; 0 if not waiting
 
 	evictedAt       work.Time // when one of its engines was last stopped for GPU memory
 	evictedSleepers int       // stopped for their GPU memory since its last worker joined; see assignHomes
@@ -52,7 +53,7 @@ type class struct {
 func (s *planner) class(name string) *class {
 	i, ok := slices.BinarySearchFunc(s.classes, name, func(c *class, name string) int { return cmp.Compare(c.Name, name) })
 	if !ok {
-		s.classes = slices.Insert(s.classes, i, &class{Class: Class{Name: name}, pool: &pool{}, desired: SetDesiredWorkers{Class: name}})
+		s.classes = slices.Insert(s.classes, i, &class{Class: event.Class{Name: name}, pool: &pool{}, desired: event.SetDesiredWorkers{Class: name}})
 	}
 	return s.classes[i]
 }

@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/gpupool/gpupool/internal/models/schedule/capacity"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 )
 
 // evacuate empties a cordoned worker by a rollout, for which its engines count as outdated. That begins only once they have
@@ -35,7 +36,7 @@ func (s *Scheduler) evacuate(w *worker) {
 		}
 	}
 	if w.evacuating && len(w.engines) == 0 {
-		s.retireWorker(w, because(Moved, "its worker is being emptied"))
+		s.retireWorker(w, event.Because(event.Moved, "its worker is being emptied"))
 	}
 }
 

@@ -1,12 +1,14 @@
 package schedule
 
+import "github.com/gpupool/gpupool/internal/models/schedule/event"
+
 // Demand is what a model needs of its pool.
 type Demand struct {
-	*Model
-	AwakeGPUs float64    // the memory of its replicas while they are awake
-	Minutes   int        // in which it has had requests, or that a person would take to send them
-	Unloaded  bool       // by an operator or by its TTL, and not requested since
-	Workers   []WorkerID // where it has engines
+	*event.Model
+	AwakeGPUs float64          // the memory of its replicas while they are awake
+	Minutes   int              // in which it has had requests, or that a person would take to send them
+	Unloaded  bool             // by an operator or by its TTL, and not requested since
+	Workers   []event.WorkerID // where it has engines
 }
 
 // Demands lists the demand of each of a pool's models, by name.

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 	"github.com/gpupool/gpupool/internal/site/unittest"
 )
 
@@ -14,7 +15,7 @@ func TestDemandsAreThoseOfOnePool(t *testing.T) {
 	w := startedWorld()
 	w.wait(time.Minute)
 	all := w.s.Demands("")
-	if len(all) != 1 || !slices.Equal(all[0].Workers, []WorkerID{1}) || all[0].AwakeGPUs <= 0 {
+	if len(all) != 1 || !slices.Equal(all[0].Workers, []event.WorkerID{1}) || all[0].AwakeGPUs <= 0 {
 		t.Errorf("got %+v, want m on worker 1, with some memory", all)
 	}
 	all = w.s.Demands("other")
@@ -27,9 +28,9 @@ func TestOnlyThoseWhoChoseToWaitDoSoWithoutGPUs(t *testing.T) {
 	w.ask(1, "m", 0)
 	w.ask(2, "patient", 0)
 	w.clients[3] = &client{model: "m", patient: true}
-	w.step(RequestArrived{Request: 3, Model: "m", IsLoadCommand: true})
-	w.step(ClassStarved{Jobs: work.JobsInTheWay{Blocked: true}})
+	w.step(event.RequestArrived{Request: 3, Model: "m", IsLoadCommand: true})
+	w.step(event.ClassStarved{Jobs: work.JobsInTheWay{Blocked: true}})
 	w.wait(time.Second)
-	unittest.Equal(t, "waiting", slices.Sorted(maps.Keys(w.clients)), []RequestID{2, 3})
+	unittest.Equal(t, "waiting", slices.Sorted(maps.Keys(w.clients)), []event.RequestID{2, 3})
 	unittest.Contains(t, "invariants", w.err, "")
 }

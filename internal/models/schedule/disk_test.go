@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/models/cost"
+	"github.com/gpupool/gpupool/internal/models/phase"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 	"github.com/gpupool/gpupool/internal/site/unittest"
 )
 
@@ -26,7 +28,7 @@ func TestCopyIsWorthMoreIfItExistsOrTheDiskIsSlow(t *testing.T) {
 func TestCopiesLeaveRoomForTheProcessesOfColdModels(t *testing.T) {
 	for models, want := range map[string]string{"a sleeps disk": "sleep a", "a sleeps disk; b sleeps disk; c sleeps disk": "discard a"} {
 		w := playing(t, models, "worker 1 awake=a ram=22 then=11s")
-		w.step(SleepModel{Model: "a"})
+		w.step(event.SleepModel{Model: "a"})
 		unittest.Contains(t, models, strings.Join(w.log, "\n"), want)
 	}
 }
@@ -34,11 +36,11 @@ func TestCopiesLeaveRoomForTheProcessesOfColdModels(t *testing.T) {
 func TestSleepBooksItsCopyAndADiscardFreesIt(t *testing.T) {
 	w := playing(t, "a sleeps disk", "worker 1 awake=a")
 	e := w.s.engine(1, "a")
-	w.step(SleepModel{Model: "a"})
+	w.step(event.SleepModel{Model: "a"})
 	unittest.Equal(t, "booked before the copy is made", e.host.MiB() > e.model.Memory.WeightsMiB, true)
 	w.play(t, "ask a 1 then=5s; over 1")
-	w.step(SleepModel{Model: "a", ToDisk: true})
-	w.s.Step(w.now, EngineObserved{Worker: 1, EngineName: "a", State: Asleep, OnDisk: true, Abilities: e.Abilities})
+	w.step(event.SleepModel{Model: "a", ToDisk: true})
+	w.s.Step(w.now, event.EngineObserved{Worker: 1, EngineName: "a", State: phase.Asleep, OnDisk: true, Abilities: e.Abilities})
 	unittest.Equal(t, "booked without a measurement", e.host.MiB(), e.startHostMiB())
 }
 
@@ -52,7 +54,7 @@ func TestFastLoaderSaysNothingOfTheDefaultOne(t *testing.T) {
 	fast, plain := w.s.engine(1, "fast"), w.s.engine(1, "plain")
 	fast.model.Memory.LoaderHostMiB = 128
 	guess := plain.diskWakeTime()
-	w.step(SleepModel{Model: "fast", ToDisk: true})
+	w.step(event.SleepModel{Model: "fast", ToDisk: true})
 	w.play(t, "wait for=5s; ask fast 1 then=5s")
 	unittest.Equal(t, "its own reloads are faster", fast.diskWakeTime() < guess, true)
 	unittest.Equal(t, "the other's", plain.diskWakeTime(), guess)

@@ -1,6 +1,10 @@
 package schedule
 
-import "slices"
+import (
+	"slices"
+
+	"github.com/gpupool/gpupool/internal/models/phase"
+)
 
 // A user may say that one model unloads others (Model.Unloads), as llama-swap's groups do. The reason may be host memory,
 // power or speed, so it holds for the whole host, however much GPU memory is free.
@@ -18,10 +22,10 @@ func (s *victimSelector) addRivals(waiting waitingModel, p *wakeup) bool {
 	}
 	for e := range p.engine.worker.hostMemory.machine.engines {
 		switch {
-		case e == p.engine || e.Desired() != Awake && e.Settled():
+		case e == p.engine || e.Desired() != phase.Awake && e.Settled():
 		case waiting.background && !m.hasReadyEngine() && (m.unloads(e) || e.model.unloads(p.engine)):
 			return false
-		case m.unloads(e) && e.Desired() != Awake:
+		case m.unloads(e) && e.Desired() != phase.Awake:
 			p.awaitsRivals = true
 		case m.unloads(e):
 			v, ok := s.asVictim(e, waiting, p)

@@ -4,6 +4,7 @@ import (
 	"cmp"
 
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 )
 
 // exitPhase is how far a worker is on its way out. Each phase overrules those before it.
@@ -22,14 +23,14 @@ const (
 // exit is a worker's way out.
 type exit struct {
 	phase    exitPhase
-	since    work.Time // when the phase began
-	deadline work.Time // of a preemption; 0 if there is none
-	movesEnd work.Time // when a reclaimed worker stops waiting for its models to move
-	reason   Reason    // why it was last chosen to leave
+	since    work.Time    // when the phase began
+	deadline work.Time    // of a preemption; 0 if there is none
+	movesEnd work.Time    // when a reclaimed worker stops waiting for its models to move
+	reason   event.Reason // why it was last chosen to leave
 }
 
 // leave takes a worker on to a phase, unless it is further already. A zero reason keeps the earlier one.
-func (w *worker) leave(now work.Time, to exitPhase, why Reason) {
+func (w *worker) leave(now work.Time, to exitPhase, why event.Reason) {
 	if to > w.exit.phase {
 		w.exit.phase, w.exit.since = to, now
 	}
@@ -58,12 +59,12 @@ func (w *worker) noteTaken() {
 func (s *Scheduler) preempt(w *worker, deadline work.Time) {
 	w.noteTaken()
 	w.exit.deadline = max(deadline, 1)
-	w.leave(s.now, preempted, because(Reclaimed, "its worker, task %d, was preempted or cancelled", w.ID))
+	w.leave(s.now, preempted, event.Because(event.Reclaimed, "its worker, task %d, was preempted or cancelled", w.ID))
 }
 
 // retireWorker releases a worker once its requests have finished, and does not replace it until load
 // calls for that.
-func (s *Scheduler) retireWorker(w *worker, why Reason) {
+func (s *Scheduler) retireWorker(w *worker, why event.Reason) {
 	w.leave(s.now, draining, why)
 	for _, c := range s.classes {
 		if c.ownsOrBorrows(w) {
@@ -79,21 +80,21 @@ func (s *Scheduler) releaseDrained(c *class) {
 			continue
 		}
 		if w.inFlight == 0 || w.exit.deadline != 0 && s.dueOrSetTimer(w.exit.deadline.Add(-releaseLeadTime)) {
-			s.release(w, Reason{})
+			s.release(w, event.Reason{})
 		}
 	}
 }
 
-func (s *Scheduler) release(w *worker, why Reason) {
+func (s *Scheduler) release(w *worker, why event.Reason) {
 	if w.exit.phase != released {
-		s.emit(ReleaseWorker{w.ID})
+		s.emit(event.ReleaseWorker{Worker: w.ID})
 	}
 	w.leave(s.now, released, why)
 }
 
 // Departure is a worker on its way out.
 type Departure struct {
-	Worker WorkerID
+	Worker event.WorkerID
 
 	SuccessorMilli int  // the GPUs of the worker that its models need before it can leave; 0 if they need none
 	HasSuccessor   bool // it is cordoned, and they have one

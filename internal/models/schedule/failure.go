@@ -8,6 +8,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/phase"
 	"github.com/gpupool/gpupool/internal/models/schedule/capacity"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 )
 
 // backoff is a delay that doubles each time.
@@ -19,9 +20,9 @@ type backoff struct {
 // fail stops an engine that failed. Its model is tried on another worker at once, and on this one
 // after a backoff. The failure does not count if the engine was due to stop anyway, or if it ran out of GPU memory and
 // adjustAfterOOM has found a remedy.
-func (s *Scheduler) fail(e *engine, ev EngineObserved) {
+func (s *Scheduler) fail(e *engine, ev event.EngineObserved) {
 	w, m := e.worker, e.model
-	inService := e.Desired() != Cold && !e.retired()
+	inService := e.Desired() != phase.Cold && !e.retired()
 	remedied := inService && ev.OutOfMemory && m.adjustAfterOOM(e, ev)
 	if inService && !remedied {
 		b := w.backoff[m]
@@ -39,9 +40,9 @@ func (s *Scheduler) fail(e *engine, ev EngineObserved) {
 			s.failRevision(m, ev.Failure)
 		}
 	}
-	why := because(Failed, "%s", ev.Failure)
+	why := event.Because(event.Failed, "%s", ev.Failure)
 	s.stop(e, why)
-	if ev.State == Cold { // Its process is already gone.
+	if ev.State == phase.Cold { // Its process is already gone.
 		s.removeEngine(e, why)
 	}
 }
@@ -80,7 +81,7 @@ type oomRemedy struct {
 
 // adjustAfterOOM chooses a remedy for an engine that ran out of GPU memory. It reports false if none is
 // left, so that the failure counts.
-func (m *model) adjustAfterOOM(e *engine, ev EngineObserved) bool {
+func (m *model) adjustAfterOOM(e *engine, ev event.EngineObserved) bool {
 	m.oomRetries++
 	if m.oomRetries > maxOOMRetries {
 		return false
@@ -89,7 +90,7 @@ func (m *model) adjustAfterOOM(e *engine, ev EngineObserved) bool {
 	case e.kvMiB > 0 && ev.NeedKVMiB > e.kvMiB && ev.NeedKVMiB > m.minKVMiB:
 		// The engine said how large a KV cache it needs. Give it 2 % more, and drop the upper limit.
 		m.minKVMiB, m.maxKVMiB = ev.NeedKVMiB+ev.NeedKVMiB/50+1, 0
-	case e.State() == Awake: // It failed while serving.
+	case e.State() == phase.Awake: // It failed while serving.
 		m.marginMiB += marginStepMiB
 	case e.awakeMiB > 0: // It failed to start or wake with its estimated size.
 		m.startWithOthersAsleep = true
@@ -105,8 +106,8 @@ func (m *model) adjustAfterOOM(e *engine, ev EngineObserved) bool {
 
 // changeDeadline is when the worker should have reported on the engine's present change.
 func (e *engine) changeDeadline() work.Time {
-	if e.Desired() != Cold && (!e.Started() || e.Phase() == phase.Reloading || e.readsDisk()) {
-		return e.Since().Add(cmp.Or(e.model.StartTimeout, DefaultStartTimeout) + changeTimeout)
+	if e.Desired() != phase.Cold && (!e.Started() || e.Phase() == phase.Reloading || e.readsDisk()) {
+		return e.Since().Add(cmp.Or(e.model.StartTimeout, event.DefaultStartTimeout) + changeTimeout)
 	}
 	return e.Since().Add(changeTimeout)
 }
@@ -122,12 +123,12 @@ func (s *Scheduler) timeOutStateChanges() {
 			switch {
 			case e.Settled() || w.exit.phase == released: // No confirmation is expected.
 			case e.model.OnTrial && e.stalled && e.Phase() == phase.Starting && e.neededAwake() && s.mayAbandon(e):
-				s.fail(e, EngineObserved{Failure: "its start made no progress, and the model had no other engine"})
+				s.fail(e, event.EngineObserved{Failure: "its start made no progress, and the model had no other engine"})
 			case !s.dueOrSetTimer(e.changeDeadline()): // The worker still has time, and a timer is now set for the deadline.
-			case e.Desired() == Cold: // It is the stop that timed out.
-				s.release(w, because(Failed, "its worker could not stop an engine"))
+			case e.Desired() == phase.Cold: // It is the stop that timed out.
+				s.release(w, event.Because(event.Failed, "its worker could not stop an engine"))
 			default:
-				s.fail(e, EngineObserved{Failure: fmt.Sprintf("it was not %s after %s", e.Desired(), s.now.Sub(e.Since()))})
+				s.fail(e, event.EngineObserved{Failure: fmt.Sprintf("it was not %s after %s", e.Desired(), s.now.Sub(e.Since()))})
 			}
 		}
 	}

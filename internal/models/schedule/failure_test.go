@@ -5,13 +5,14 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 	"github.com/gpupool/gpupool/internal/site/unittest"
 )
 
 func TestMemoryRemediesRunOut(t *testing.T) {
 	e := playing(t, "a", "worker 1 awake=a").s.engine(1, "a")
 	for i := range maxOOMRetries + 1 {
-		unittest.Equal(t, fmt.Sprint("remedy ", i), e.model.adjustAfterOOM(e, EngineObserved{}), i < maxOOMRetries)
+		unittest.Equal(t, fmt.Sprint("remedy ", i), e.model.adjustAfterOOM(e, event.EngineObserved{}), i < maxOOMRetries)
 	}
 }
 

@@ -7,6 +7,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/layout"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 )
 
 // This file keeps one model's change from harming the others.
@@ -65,7 +66,7 @@ func (m *model) excuseShortage(until work.Time) {
 		m.rolledOutAt = until
 	}
 	for _, e := range m.engines {
-		if !e.Started() && e.reason.Code == Changed || e.replaces() != nil {
+		if !e.Started() && e.reason.Code == event.Changed || e.replaces() != nil {
 			for _, x := range e.occupants() {
 				x.model.rolledOutAt = until
 			}

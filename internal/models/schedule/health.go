@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 )
 
 // Answers decide an engine's health. One that fails a request is a suspect: it gets no requests while another replica
@@ -15,24 +16,6 @@ const (
 	// maxTrialFailures is how many requests a new revision may fail, if it has answered none.
 	maxTrialFailures = 3
 )
-
-// InferenceEnded says whether an engine answered a client's request or a probe. Requests that it refused as invalid,
-// or whose clients left, are not reported.
-type InferenceEnded struct {
-	Worker     WorkerID
-	EngineName string
-	Failure    string // "" if it answered
-	IsProbe    bool
-}
-
-// ProbeEngine asks for a small inference. If that settles anything, an InferenceEnded follows.
-type ProbeEngine struct {
-	Worker     WorkerID
-	EngineName string
-}
-
-func (InferenceEnded) event() {}
-func (ProbeEngine) command()  {}
 
 // health is what an engine's answers have shown.
 type health struct {
@@ -46,12 +29,12 @@ func (e *engine) suspect() bool { return e.suspectUntil != 0 }
 func (e *engine) servesWell() bool { return e.isServing() && !e.suspect() }
 
 // tried reports how far a started engine has proven its revision.
-func (e *engine) tried() RevisionTried {
-	return RevisionTried{Model: e.model.Name, Launch: e.model.Launch, Unproven: e.unproven}
+func (e *engine) tried() event.RevisionTried {
+	return event.RevisionTried{Model: e.model.Name, Launch: e.model.Launch, Unproven: e.unproven}
 }
 
-// apply reports whether the scheduler needs a cycle.
-func (ev InferenceEnded) apply(s *Scheduler) bool {
+// observeInference reports whether the scheduler needs a cycle.
+func (s *Scheduler) observeInference(ev event.InferenceEnded) bool {
 	e := s.engine(ev.Worker, ev.EngineName)
 	if e == nil || !e.Started() || !e.usable() {
 		return false
@@ -70,11 +53,11 @@ func (ev InferenceEnded) apply(s *Scheduler) bool {
 	switch {
 	case !ev.IsProbe && !failsTrial:
 		e.suspectUntil = s.now.Add(suspectFor)
-		s.emit(ProbeEngine{ev.Worker, ev.EngineName})
+		s.emit(event.ProbeEngine{Worker: ev.Worker, EngineName: ev.EngineName})
 	case e.idle():
-		s.fail(e, EngineObserved{Failure: ev.Failure})
+		s.fail(e, event.EngineObserved{Failure: ev.Failure})
 	default: // The streams that it still writes may end well.
-		e.retire(because(Failed, "%s", ev.Failure))
+		e.retire(event.Because(event.Failed, "%s", ev.Failure))
 		if m == m.current {
 			s.failRevision(m, ev.Failure)
 		}
@@ -83,7 +66,7 @@ func (ev InferenceEnded) apply(s *Scheduler) bool {
 }
 
 // HasHealthyPeer reports whether another replica serves an engine's model, and is no suspect.
-func (s *workerSet) HasHealthyPeer(id WorkerID, name string) bool {
+func (s *workerSet) HasHealthyPeer(id event.WorkerID, name string) bool {
 	e := s.engine(id, name)
 	return e != nil && e.model.hasEngine(func(x *engine) bool { return x != e && x.servesWell() })
 }

@@ -5,19 +5,21 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/gpupool/gpupool/internal/models/phase"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 	"github.com/gpupool/gpupool/internal/site/unittest"
 )
 
 func TestSuspectGetsNoRequestsUntilItsProbeAnswers(t *testing.T) {
 	w := playing(t, "a copies=2", "worker 1 awake=a; worker 2 awake=a")
 	for range 10 { // One client's bad requests condemn no engine.
-		w.step(InferenceEnded{Worker: 1, EngineName: "a", Failure: "status 500"})
+		w.step(event.InferenceEnded{Worker: 1, EngineName: "a", Failure: "status 500"})
 	}
 	unittest.Equal(t, "requests to the healthy replica", strings.Count(w.play(t, "ask a 1; ask a 2"), " to 2"), 2)
-	w.step(InferenceEnded{Worker: 1, EngineName: "a", IsProbe: true})
+	w.step(event.InferenceEnded{Worker: 1, EngineName: "a", IsProbe: true})
 	unittest.Contains(t, "log", w.play(t, "ask a 3"), "send 3 to 1")
-	w.step(InferenceEnded{Worker: 1, EngineName: "a", IsProbe: true, Failure: "status 500"})
-	unittest.Equal(t, "it finishes its stream", w.s.engine(1, "a").Desired(), Awake)
+	w.step(event.InferenceEnded{Worker: 1, EngineName: "a", IsProbe: true, Failure: "status 500"})
+	unittest.Equal(t, "it finishes its stream", w.s.engine(1, "a").Desired(), phase.Awake)
 	unittest.Contains(t, "log", w.play(t, "over 3"), "stop a on 1")
 }
 
@@ -25,8 +27,8 @@ func TestUnprovenRevisionFailsAtItsThirdRequest(t *testing.T) {
 	w := playing(t, "a program=new trial", "worker 1 awake=a")
 	w.s.engine(1, "a").unproven = true
 	for i := range maxTrialFailures {
-		out := w.s.Step(w.now, InferenceEnded{Worker: 1, EngineName: "a", Failure: "500"})
-		unittest.Equal(t, "failed", slices.Contains(out, Command(RevisionTried{Model: "a", Launch: "new", Failure: "500"})), i == 2)
+		out := w.s.Step(w.now, event.InferenceEnded{Worker: 1, EngineName: "a", Failure: "500"})
+		unittest.Equal(t, "failed", slices.Contains(out, event.Command(event.RevisionTried{Model: "a", Launch: "new", Failure: "500"})), i == 2)
 	}
 }
 

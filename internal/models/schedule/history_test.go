@@ -10,6 +10,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/gpupool/gpupool/internal/models/phase"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 )
 
@@ -21,7 +23,7 @@ func history(seed uint64, mutate func(*world) bool) *world {
 	rng := rand.New(rand.NewPCG(seed, 18))
 	w := newWorld(Config{QueueTimeout: 3 * time.Minute, WorkerIdleTimeout: time.Minute, Autoscaled: true})
 	w.setModels(randomModels(rng))
-	for i := range RequestID(steps) {
+	for i := range event.RequestID(steps) {
 		if w.err != nil {
 			return w
 		}
@@ -45,9 +47,9 @@ func history(seed uint64, mutate func(*world) bool) *world {
 }
 
 // drainUnderLoad checks that a drain ends while requests keep arriving.
-func (w *world) drainUnderLoad(rng *rand.Rand, request RequestID) {
+func (w *world) drainUnderLoad(rng *rand.Rand, request event.RequestID) {
 	id, _ := oneOf(rng, w.workers)
-	w.step(DrainWorker{id, because(Reclaimed, "test")})
+	w.step(event.DrainWorker{Worker: id, Reason: event.Because(event.Reclaimed, "test")})
 	for began := w.now; w.workers[id] != nil && w.err == nil; request++ {
 		if w.now.Sub(began) > time.Hour { // Even a start that hangs is given up sooner.
 			w.violate("the drain of worker %d never ends", id)
@@ -58,7 +60,7 @@ func (w *world) drainUnderLoad(rng *rand.Rand, request RequestID) {
 	}
 }
 
-func (w *world) randomStep(rng *rand.Rand, request RequestID) {
+func (w *world) randomStep(rng *rand.Rand, request event.RequestID) {
 	id, hasWorker := oneOf(rng, w.workers)
 	switch k := rng.IntN(100); {
 	case k < 35:
@@ -70,23 +72,23 @@ func (w *world) randomStep(rng *rand.Rand, request RequestID) {
 	case k < 60 && hasWorker:
 		w.removeWorker(id)
 	case k < 62 && hasWorker:
-		w.step(WorkerPreempted{id, w.now.Add(time.Duration(rng.IntN(60)) * time.Second)})
+		w.step(event.WorkerPreempted{Worker: id, Deadline: w.now.Add(time.Duration(rng.IntN(60)) * time.Second)})
 	case k < 66 && hasWorker:
 		if name, ok := oneOf(rng, w.workers[id].engines); ok {
-			w.report(EngineObserved{Worker: id, EngineName: name, State: Cold, Failure: "killed", OutOfMemory: rng.IntN(3) == 0})
+			w.report(event.EngineObserved{Worker: id, EngineName: name, State: phase.Cold, Failure: "killed", OutOfMemory: rng.IntN(3) == 0})
 		}
 	case k < 67 && len(w.pending) > 0 && w.pending[0].EngineName != "": // A change hangs.
 		w.pending = w.pending[1:]
 	case k < 68:
 		w.setModels(randomModels(rng))
 	case k < 71:
-		w.step(ClassBlocked{[]string{"a", "b", "two", "four"}[rng.IntN(4)], rng.IntN(3) > 0})
+		w.step(event.ClassBlocked{Class: []string{"a", "b", "two", "four"}[rng.IntN(4)], Blocked: rng.IntN(3) > 0})
 	case k < 74 && hasWorker:
 		name, _ := oneOf(rng, w.workers[id].engines)
-		w.step(StartStalled{id, name, rng.IntN(2) == 0})
+		w.step(event.StartStalled{Worker: id, EngineName: name, Stalled: rng.IntN(2) == 0})
 	case k < 76 && hasWorker:
 		name, _ := oneOf(rng, w.workers[id].engines)
-		w.step(EngineUsage{id, name, rng.Float64(), rng.IntN(2)})
+		w.step(event.EngineUsage{Worker: id, EngineName: name, KVCacheUsage: rng.Float64(), QueuedInEngine: rng.IntN(2)})
 	default:
 		w.wait(time.Duration(rng.ExpFloat64() * 5 * float64(time.Second)))
 	}
@@ -128,7 +130,7 @@ func randomModels(rng *rand.Rand) (all []truth) {
 func (w *world) randomWorker(rng *rand.Rand) {
 	w.lastID++
 	class := []string{"a", "a", "a", "b", "two", "four"}[rng.IntN(6)]
-	w.addWorker(WorkerUpdated{ID: w.lastID, Class: class, Devices: map[string]int{"two": 2, "four": 4}[class], Host: fmt.Sprint("h", rng.IntN(2)), HostMiB: 48 << 10, DeviceMiB: 80 << 10,
+	w.addWorker(event.WorkerUpdated{ID: w.lastID, Class: class, Devices: map[string]int{"two": 2, "four": 4}[class], Host: fmt.Sprint("h", rng.IntN(2)), HostMiB: 48 << 10, DeviceMiB: 80 << 10,
 		UsableGPUMiB: []int64{0, 42 << 10, 42 << 10, 78 << 10}[rng.IntN(4)], Fake: rng.IntN(4) == 0, CanSuspendStart: rng.IntN(4) > 0})
 }
 
@@ -139,11 +141,11 @@ func (w *world) progress(rng *rand.Rand, oneIn int) {
 		if r == nil || r.worker == 0 || rng.IntN(oneIn) > 0 {
 			continue
 		}
-		if e := w.workers[r.worker].engines[r.engine]; e.state != Awake || e.want != Awake {
+		if e := w.workers[r.worker].engines[r.engine]; e.state != phase.Awake || e.want != phase.Awake {
 			continue
 		}
 		if r.tokens++; rng.IntN(3) > 0 {
-			w.step(TokensGenerated{id, 1 + rng.IntN(50), time.Duration(rng.IntN(3)*rng.IntN(20)) * time.Second})
+			w.step(event.TokensGenerated{Request: id, Tokens: 1 + rng.IntN(50), Buffered: time.Duration(rng.IntN(3)*rng.IntN(20)) * time.Second})
 		} else {
 			w.over(id)
 		}
@@ -200,7 +202,7 @@ func TestMutations(t *testing.T) {
 		{"memory is booked twice", "worker", engines(func(_ *world, e *engine) bool { e.book(e.worker.capacity()+1, e.host.MiB()); return true })},
 		{"an engine that cannot pause is paused", "cannot sleep", engines(func(_ *world, e *engine) bool { e.CanSleepMidRequest = true; return false })},
 		{"host memory is overbooked", "host", engines(func(w *world, e *engine) bool {
-			if e.State() != Asleep || !e.evictable() {
+			if e.State() != phase.Asleep || !e.evictable() {
 				return false
 			}
 			e.book(e.gpu.MiB(), e.worker.hostMemory.capacityMiB+1)
@@ -215,7 +217,7 @@ func TestMutations(t *testing.T) {
 		})},
 		{"a request is dropped", "is nowhere", queued(func(_ *world, m *model) { m.queue = m.queue[1:] })},
 		{"a request is queued twice", "and queued", queued(func(_ *world, m *model) { m.queue = append(m.queue, m.queue[0]) })},
-		{"a request is sent to no engine", "is not awake", queued(func(w *world, m *model) { w.apply(DispatchRequest{Request: m.queue[0].Request}) })},
+		{"a request is sent to no engine", "is not awake", queued(func(w *world, m *model) { w.apply(event.DispatchRequest{Request: m.queue[0].Request}) })},
 		{"a model is not scheduled", "has been queued since", func(w *world) bool { w.s.active = nil; return false }},
 	} {
 		t.Run(x.bug, func(t *testing.T) {

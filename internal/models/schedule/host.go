@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/models/phase"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 	"github.com/gpupool/gpupool/internal/models/schedule/ledger"
 )
 
@@ -143,7 +145,7 @@ func (s *Scheduler) obtainHostMemory(needy *engine, mib int64, eligible func(*en
 		return hostMemoryFull
 	}
 	for _, e := range victims {
-		s.stop(e, because(HostMemory, "%d MiB of host memory were needed, and %d were free", mib, free).inFavourOf(needy.model))
+		s.stop(e, event.Because(event.HostMemory, "%d MiB of host memory were needed, and %d were free", mib, free).InFavourOf(needy.model.Name))
 	}
 	return hostMemoryBeingFreed
 }
@@ -155,9 +157,9 @@ func (s *Scheduler) relieveHostMemory() {
 		if w.hostMemory.workers[0] != w { // Visit each ledger only once.
 			continue
 		}
-		victims, _ := w.hostMemory.evictions(0, s.now, func(e *engine) bool { return e.State() == Asleep })
+		victims, _ := w.hostMemory.evictions(0, s.now, func(e *engine) bool { return e.State() == phase.Asleep })
 		for _, e := range victims {
-			s.stop(e, because(HostMemory, "the engines exceed the %d MiB of their host", w.hostMemory.capacityMiB))
+			s.stop(e, event.Because(event.HostMemory, "the engines exceed the %d MiB of their host", w.hostMemory.capacityMiB))
 		}
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"github.com/gpupool/gpupool/internal/models/phase"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 	"github.com/gpupool/gpupool/internal/site/unittest"
 )
 
@@ -12,7 +13,7 @@ func TestEvictionsSatisfyPodAndMachine(t *testing.T) {
 	own, other := &worker{}, &worker{}
 	machine := &hostMemoryLedger{capacityMiB: 30, workers: []*worker{other, own}}
 	asleep := func(name string, w *worker) *engine {
-		e := &engine{name: name, model: newModel(Model{}), slot: slot{worker: w}}
+		e := &engine{name: name, model: newModel(event.Model{}), slot: slot{worker: w}}
 		e.Enter(1, phase.Sleeping)
 		e.book(0, 10)
 		e.host.Join(&machine.Ledger)

@@ -1,24 +1,22 @@
 package schedule
 
-import "cmp"
+import (
+	"cmp"
 
-// InheritedRequest is one that an engine still answers for an earlier leader. It keeps the engine busy like any other,
-// until a RequestFinished. Nothing else is known of it, so it enters no estimate.
-type InheritedRequest struct {
-	Request    RequestID
-	EngineName string
-}
+	"github.com/gpupool/gpupool/internal/models/phase"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
+)
 
 // inherit puts a request on an adopted engine.
-func (s *Scheduler) inherit(w *worker, x InheritedRequest) {
+func (s *Scheduler) inherit(w *worker, x event.InheritedRequest) {
 	e := w.engineOf(x.EngineName)
-	if e == nil || !e.Started() || e.Desired() == Cold || e.Desired() == Asleep && !e.CanSleepMidRequest {
+	if e == nil || !e.Started() || e.Desired() == phase.Cold || e.Desired() == phase.Asleep && !e.CanSleepMidRequest {
 		return
 	}
 	m := e.model.current
 	m.TTFT, m.ITL = cmp.Or(m.TTFT, defaultTTFT), cmp.Or(m.ITL, defaultITL) // A removed model has no definition.
 	r := &request{
-		RequestArrived: RequestArrived{Request: x.Request, Model: m.Name, Unstreamed: true},
+		RequestArrived: event.RequestArrived{Request: x.Request, Model: m.Name, Unstreamed: true},
 		model:          m,
 		engine:         e,
 		inherited:      true,

@@ -6,7 +6,9 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/models/cost"
+	"github.com/gpupool/gpupool/internal/models/phase"
 	"github.com/gpupool/gpupool/internal/models/schedule/capacity"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 )
 
 // An engine that splits layers (llama.cpp) fills unlike GPUs in proportion to their free memory. All ledgers of a worker
@@ -50,13 +52,13 @@ func (e *engine) learnSize() {
 
 // restartIfSqueezed replaces an engine that has just started partly on the CPU, if that was the scheduler's doing: the
 // estimate was too low for the neighbours or the context that it was given.
-func (s *Scheduler) restartIfSqueezed(e *engine, ev EngineObserved) {
+func (s *Scheduler) restartIfSqueezed(e *engine, ev event.EngineObserved) {
 	m, room := e.model, e.usableMiB()*int64(e.gpuCount)
 	choseContext := e.kvMiB > 0 && !ev.SizedItself && !m.Memory.EngineSizesKVCache(e.kvMiB)
-	hasNeighbour := slices.ContainsFunc(e.occupants(), func(x *engine) bool { return x != e && x.Desired() == Awake && !x.pinned() })
+	hasNeighbour := slices.ContainsFunc(e.occupants(), func(x *engine) bool { return x != e && x.Desired() == phase.Awake && !x.pinned() })
 	if ev.Squeezed && e.firstMiB == 0 && room > m.squeezedInMiB && (choseContext || hasNeighbour) {
 		m.squeezedInMiB = room
-		why := because(GPUMemory, "it needs more than was estimated, and starts again with its GPUs to itself").inFavourOf(m)
+		why := event.Because(event.GPUMemory, "it needs more than was estimated, and starts again with its GPUs to itself").InFavourOf(m.Name)
 		s.beginMove(&move{from: e, why: why}, restarting)
 	}
 }

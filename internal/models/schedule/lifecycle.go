@@ -7,11 +7,12 @@ import (
 
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/phase"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 )
 
 // unload retires a model's engines, which stop once their requests have finished. The model is not
 // prewarmed until it is requested again.
-func (s *Scheduler) unload(m *model, why Reason) {
+func (s *Scheduler) unload(m *model, why event.Reason) {
 	m.unloaded = true
 	m.class.pool.invalidatePlan()
 	s.endStandby(m.current, done)
@@ -20,7 +21,7 @@ func (s *Scheduler) unload(m *model, why Reason) {
 		func(r *request) bool { return r.IsLoadCommand })
 	for _, e := range m.engines {
 		e.retire(why)
-		e.worker.leave(s.now, vacated, Reason{}) // See releaseEmptiedWorkers.
+		e.worker.leave(s.now, vacated, event.Reason{}) // See releaseEmptiedWorkers.
 	}
 }
 
@@ -29,11 +30,11 @@ func (s *Scheduler) unload(m *model, why Reason) {
 func (s *Scheduler) sleepIdle(m *model, toDisk bool) {
 	for _, e := range m.engines {
 		if toDisk && e.CanRestOnDisk && e.Phase() == phase.Serving && e.idle() {
-			s.command(e, phase.Discarding, because(Operator, "it was told to sleep"), "")
+			s.command(e, phase.Discarding, event.Because(event.Operator, "it was told to sleep"), "")
 		}
 		free, _ := e.worker.hostMemory.freeMiB()
 		if e.CanSleep && e.Phase() == phase.Serving && e.idle() && (e.sleepsToDisk() || e.sleepHostMiB()-e.host.MiB() <= free) {
-			s.sleep(e, because(Operator, "it was told to sleep"))
+			s.sleep(e, event.Because(event.Operator, "it was told to sleep"))
 		}
 	}
 }
@@ -70,7 +71,7 @@ func (s *Scheduler) expireIdle() {
 			mayExpire := m.TTL > 0 && m.outstandingRequests == 0 && !m.Pinned
 			inService := e.Started() && !e.retired()
 			if mayExpire && inService && s.dueOrSetTimer(m.lastUsed.Add(m.TTL)) {
-				s.unload(m, because(Expired, "it was unused for its TTL of %s", m.TTL))
+				s.unload(m, event.Because(event.Expired, "it was unused for its TTL of %s", m.TTL))
 			}
 		}
 	}
@@ -83,14 +84,14 @@ func (s *Scheduler) releaseEmptiedWorkers() {
 		s.evacuate(w)
 		if len(w.class.models) == 0 && w.schedulable() &&
 			!w.hasEngine((*engine).usable) && !slices.ContainsFunc(s.sortedModels, w.canRun) {
-			s.retireWorker(w, because(Removed, "no model uses its worker"))
+			s.retireWorker(w, event.Because(event.Removed, "no model uses its worker"))
 		}
 		if w.exit.phase != vacated || w.hasEngine((*engine).retired) {
 			continue
 		}
 		w.stay(vacated)
 		if len(w.engines) == 0 && !s.hasQueue(w.class) {
-			s.retireWorker(w, because(ScaledDown, "its worker was empty"))
+			s.retireWorker(w, event.Because(event.ScaledDown, "its worker was empty"))
 		}
 	}
 }
@@ -104,7 +105,7 @@ func (s *planner) hasQueue(c *class) bool {
 
 // IdleWorkers lists the workers that have had no request for minIdle, least loaded first. It returns none while another
 // worker is about to return its GPUs, because those may be enough.
-func (s *Scheduler) IdleWorkers(now work.Time, minIdle time.Duration) (ids []WorkerID) {
+func (s *Scheduler) IdleWorkers(now work.Time, minIdle time.Duration) (ids []event.WorkerID) {
 	var all []*worker
 	for _, w := range s.workers {
 		switch {

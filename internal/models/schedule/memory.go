@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/gpupool/gpupool/internal/models/cost"
+	"github.com/gpupool/gpupool/internal/models/phase"
 	"github.com/gpupool/gpupool/internal/models/schedule/ledger"
 	"github.com/gpupool/gpupool/internal/models/schedule/load"
 )
@@ -73,7 +74,7 @@ func (sl slot) contended() bool {
 // transferring reports whether an engine is moving its weights in order to reach a state. Sleeps and
 // wakes on one GPU must not overlap: vLLM asserts that free memory has grown during its sleep. A reload
 // takes too long to wait for, so the worker keeps its allocations apart from sleeps.
-func (sl slot) transferring(to State) bool {
+func (sl slot) transferring(to phase.State) bool {
 	return !sl.worker.Fake &&
 		slices.ContainsFunc(sl.occupants(), func(e *engine) bool { return e.Started() && e.Desired() == to && e.State() != to && !e.readsDisk() })
 }
@@ -122,7 +123,7 @@ func (e *engine) availableMiB(heldMiB func(*engine) int64) int64 {
 	for _, d := range e.devices() {
 		var sum int64
 		for _, x := range d.engines {
-			if x != e && x.Desired() != Cold {
+			if x != e && x.Desired() != phase.Cold {
 				sum += heldMiB(x)
 			}
 		}
@@ -143,7 +144,7 @@ func (e *engine) awakeFootprint() int64 {
 		return min(e.awakeMiB, e.worker.capacity())
 	}
 	m, room := e.model.memory(), e.availableMiB((*engine).pinnedMiB)
-	if !e.Started() && e.Desired() != Awake && e.worker.isTooFullFor(m) {
+	if !e.Started() && e.Desired() != phase.Awake && e.worker.isTooFullFor(m) {
 		return m.LeastMiB // No wakeup finds this much, so the model waits or goes elsewhere.
 	}
 	needed := max(m.BaseMiB()+m.UserKVMiB, int64(m.UserGPUMemoryFraction*float64(e.worker.DeviceMiB)), cost.WorkspaceMiB)
@@ -176,7 +177,7 @@ func (e *engine) blockedByPinned() bool {
 
 // pinnedMiB is the GPU memory that the engine will not give up.
 func (e *engine) pinnedMiB() int64 {
-	if e.pinned() && e.Desired() == Awake && !e.retired() {
+	if e.pinned() && e.Desired() == phase.Awake && !e.retired() {
 		return e.gpu.MiB()
 	}
 	return 0

@@ -6,14 +6,16 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/models/phase"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 )
 
 // A move replaces an engine by another of the same model, with other GPUs, another KV cache or another revision. Rules
 // only propose one: replace.go for relief, resizes and scale-downs, rollout.go for changes and drains, and layers.go for
 // an engine that was squeezed. This file carries it out.
 type move struct {
-	from, to *engine // to is nil if the model's next engine is started as any waiting model's is
-	why      Reason  // for which from is retired before it has a successor
+	from, to *engine      // to is nil if the model's next engine is started as any waiting model's is
+	why      event.Reason // for which from is retired before it has a successor
 	stage    stage
 	since    work.Time // when the stage began; while giving way, when a successor was last in sight
 
@@ -87,7 +89,9 @@ func (e *engine) freesWorker() bool { return e.replaces() != nil && e.replaces()
 func (e *engine) freedWorker() bool { return e.arrival != nil && e.arrival.leftSurplus }
 
 // hasSuccessor reports whether another engine is starting, or has started, to take over from this one.
-func (e *engine) hasSuccessor() bool { return e.departure != nil && e.departure.to.Desired() != Cold }
+func (e *engine) hasSuccessor() bool {
+	return e.departure != nil && e.departure.to.Desired() != phase.Cold
+}
 
 // standby returns the model's engine that has given way to a successor which has not answered yet, or nil.
 func (m *service) standby() *engine {
@@ -123,7 +127,7 @@ func (s *Scheduler) beginMove(mv *move, first stage) {
 // needsStandby reports whether a model must get another engine at once, if one gives way.
 func (m *model) needsStandby(now work.Time, mv *move) bool {
 	others := count(m.engines, func(e *engine) bool { return e != mv.from && e.usable() })
-	return m.standby() == nil && others < m.MaxReplicas && (mv.why.Code == Changed || m.inUse(now))
+	return m.standby() == nil && others < m.MaxReplicas && (mv.why.Code == event.Changed || m.inUse(now))
 }
 
 // successorStarted notes that the successor has been told to start.
@@ -144,7 +148,7 @@ func (s *Scheduler) reviewStart(e *engine) (retired bool) {
 	case !old.usable():
 		s.endMove(e.arrival, abandoned)
 	case e.Settled() && s.now > e.arrival.since.Add(maxSuspendedStarts*e.model.current.timesOn(e.worker).Start):
-		e.retire(because(GPUMemory, "its start was suspended for too long"))
+		e.retire(event.Because(event.GPUMemory, "its start was suspended for too long"))
 		return true
 	}
 	return false
@@ -157,7 +161,7 @@ func (s *Scheduler) takeOver(e *engine) {
 	for _, old := range m.engines {
 		if old == e.replaces() || old.outdated() && upToDate >= m.MaxReplicas {
 			if old.outdated() {
-				old.worker.leave(s.now, vacated, Reason{})
+				old.worker.leave(s.now, vacated, event.Reason{})
 			}
 			old.retire(old.replacementReason(e))
 		}
@@ -188,7 +192,7 @@ func (s *Scheduler) limitStandby(m *model) {
 // endStandby lets a model's standby engine stop if its move is done, and puts it back in service if that is abandoned.
 func (s *Scheduler) endStandby(m *model, outcome stage) {
 	if e := m.standby(); e != nil && outcome == abandoned {
-		e.retirement = Reason{}
+		e.retirement = event.Reason{}
 	}
 	s.endMove(m.lastGivenWay, outcome)
 	s.updateActive(m)

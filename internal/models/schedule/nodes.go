@@ -6,9 +6,6 @@ import (
 
 // On Kubernetes, a model may be confined to some nodes, and an autoscaler may be about to add one.
 
-// LacksHost reports whether no present host could run the model, even if it were empty.
-func (m *Model) LacksHost() bool { return m.Hosts != nil && len(m.Hosts) == 0 }
-
 // acceptsHost reports whether the class could use GPUs that come free on a host. Its models agree on that.
 func (c *class) acceptsHost(host string) bool {
 	return len(c.models) == 0 || c.models[0].Hosts == nil || slices.Contains(c.models[0].Hosts, host)

@@ -5,18 +5,19 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/models/phase"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 )
 
 // observe applies a worker's report on one engine.
-func (s *Scheduler) observe(ev EngineObserved) {
+func (s *Scheduler) observe(ev event.EngineObserved) {
 	w := s.worker(ev.Worker)
 	if w == nil {
 		return
 	}
 	w.advanceBusySeconds(s.now)
 	e := w.engineOf(ev.EngineName)
-	if e != nil && ev.SwitchFailure != "" && (ev.State == Cold || e.Phase() == phase.Reloading) {
-		e.reason = because(Failed, "%s", ev.SwitchFailure)
+	if e != nil && ev.SwitchFailure != "" && (ev.State == phase.Cold || e.Phase() == phase.Reloading) {
+		e.reason = event.Because(event.Failed, "%s", ev.SwitchFailure)
 	}
 	switch {
 	case e == nil:
@@ -26,15 +27,15 @@ func (s *Scheduler) observe(ev EngineObserved) {
 			e.model.failedInMiB = e.availableMiB((*engine).pinnedMiB)
 		}
 		s.fail(e, ev)
-	case ev.State == Cold && e.Desired() == Awake: // The worker restarts it, because its command changed.
+	case ev.State == phase.Cold && e.Desired() == phase.Awake: // The worker restarts it, because its command changed.
 		e.hasCopy = false
-		s.transition(e, phase.Starting, because(Changed, "its worker restarted it"))
-	case ev.State == Cold: // It was told to stop, or to sleep and could not.
+		s.transition(e, phase.Starting, event.Because(event.Changed, "its worker restarted it"))
+	case ev.State == phase.Cold: // It was told to stop, or to sleep and could not.
 		s.stop(e, e.reason)
 		s.removeEngine(e, e.reason)
 	case ev.SleepRefused && e.Phase() == phase.FallingAsleep: // The next cycle has it finish its requests instead.
 		e.CanSleepMidRequest = false
-		s.command(e, phase.Serving, because(Requested, "it refused to sleep with %d requests in flight", len(e.requests)), "")
+		s.command(e, phase.Serving, event.Because(event.Requested, "it refused to sleep with %d requests in flight", len(e.requests)), "")
 	case ev.State == e.Desired():
 		s.restartIfSqueezed(e, ev)
 		if e.State() != e.Desired() {
@@ -45,12 +46,12 @@ func (s *Scheduler) observe(ev EngineObserved) {
 		e.CanSleepMidRequest = ev.CanSleepMidRequest || w.Fake // The verdict on its pause comes after a wake.
 	}
 	if e != nil && ev.SuspectHostCache { // Later turns of conversations would resume from it too.
-		e.retire(because(Failed, "a pause damaged its answers, so it starts again without a cache in host memory"))
+		e.retire(event.Because(event.Failed, "a pause damaged its answers, so it starts again without a cache in host memory"))
 	}
 }
 
 // completeChange records that an engine has reached its desired state, and how long that took.
-func (s *Scheduler) completeChange(e *engine, ev EngineObserved) {
+func (s *Scheduler) completeChange(e *engine, ev event.EngineObserved) {
 	m, started := e.model, !e.Started() && !ev.Suspended
 	loaded := started || e.Phase() == phase.Reloading
 	if loaded {
@@ -68,7 +69,7 @@ func (s *Scheduler) completeChange(e *engine, ev EngineObserved) {
 	// Learn how long this kind of change takes.
 	switch {
 	case ev.Suspended || e.retired(): // Its duration does not predict future changes.
-	case started && ev.State == Awake:
+	case started && ev.State == phase.Awake:
 		updateAverage(&m.times.Start, ev.Took)
 		updateAverage(&m.class.meanStartDuration, ev.Took)
 	case e.Phase() == phase.Reloading:
@@ -78,7 +79,7 @@ func (s *Scheduler) completeChange(e *engine, ev EngineObserved) {
 		updateAverage(e.reloadPerGiB(), min(ev.Took, s.now.Sub(machine.reloadedAt))<<10/time.Duration(max(m.Memory.WeightsMiB, 1))) // It may have queued behind the last.
 		machine.reloadedAt = s.now
 	case e.onDisk():
-	case ev.State == Awake:
+	case ev.State == phase.Awake:
 		updateAverage(&m.times.Wake, ev.Took)
 	case e.hasCopy:
 		updateAverage(&m.times.Sleep, ev.Took)
@@ -91,7 +92,7 @@ func (s *Scheduler) completeChange(e *engine, ev EngineObserved) {
 		return
 	}
 
-	e.hasCopy = !e.onDisk() && (e.hasCopy || ev.State == Asleep)
+	e.hasCopy = !e.onDisk() && (e.hasCopy || ev.State == phase.Asleep)
 	if e.onDisk() {
 		e.book(e.gpu.MiB(), e.startHostMiB())
 	}
@@ -99,7 +100,7 @@ func (s *Scheduler) completeChange(e *engine, ev EngineObserved) {
 	if e.worker.Fake {
 		e.CanSleep, e.CanSleepMidRequest = true, true
 	}
-	if ev.State == Awake && !e.retired() { // The model works, so reset its failure and out-of-memory retry state.
+	if ev.State == phase.Awake && !e.retired() { // The model works, so reset its failure and out-of-memory retry state.
 		m.failures, m.lastFailure, m.brokenUntil = 0, "", 0
 		m.abandonedStarts = 0
 		m.oomRetries = 0
@@ -115,7 +116,7 @@ func (s *Scheduler) completeChange(e *engine, ev EngineObserved) {
 
 // applyMeasurements updates an engine's accounted memory, and its model's estimates, from a worker's report. The engine
 // must be in its desired state.
-func (e *engine) applyMeasurements(ev EngineObserved) {
+func (e *engine) applyMeasurements(ev event.EngineObserved) {
 	w, learned := e.worker, &e.model.learned
 	if w.UsableGPUMiB == 0 {
 		ev.GPUMiB = 0
@@ -129,9 +130,9 @@ func (e *engine) applyMeasurements(ev EngineObserved) {
 		e.book(ev.GPUMiB, hostMiB)
 		e.suspendedStartMiB = ev.GPUMiB
 		return
-	case e.State() == Asleep && ev.GPUMiB > 0:
+	case e.State() == phase.Asleep && ev.GPUMiB > 0:
 		e.asleepMiB, learned.asleepGPUMiB = ev.GPUMiB, ev.GPUMiB
-	case e.State() == Asleep && w.reportsGPUMemory: // A CUDA checkpoint frees all its GPU memory.
+	case e.State() == phase.Asleep && w.reportsGPUMemory: // A CUDA checkpoint frees all its GPU memory.
 		e.asleepMiB = 0
 	case ev.GPUMiB > 0:
 		// Keep the maximum: an engine frees its activations when it sleeps, and takes them again only under load.
@@ -147,7 +148,7 @@ func (e *engine) applyMeasurements(ev EngineObserved) {
 		// A margin that has grown since the wake was planned is reserved from the next wake on.
 		gpuMiB = max(min(ev.GPUMiB, peakMiB), min(gpuMiB, e.awakeMiB))
 	}
-	if e.State() == Asleep {
+	if e.State() == phase.Asleep {
 		gpuMiB = e.asleepMiB
 	}
 
@@ -156,7 +157,7 @@ func (e *engine) applyMeasurements(ev EngineObserved) {
 	case ev.HostMiB == 0: // Not measured.
 	case e.onDisk():
 		hostMiB = ev.HostMiB
-	case e.State() == Asleep:
+	case e.State() == phase.Asleep:
 		hostMiB, learned.asleepHostMiB = ev.HostMiB, max(ev.HostMiB-e.offloadMiB, 0)
 	case e.hasCopy: // Its page-locked host buffers stay reserved for the next sleep.
 		hostMiB = max(hostMiB, ev.HostMiB)
@@ -167,15 +168,15 @@ func (e *engine) applyMeasurements(ev EngineObserved) {
 }
 
 // adopt registers an engine that was started before the server restarted.
-func (s *Scheduler) adopt(w *worker, ev EngineObserved) {
-	m, desired := s.models[ModelOf(ev.EngineName)], cmp.Or(ev.ChangingTo, ev.State)
-	if desired == Cold && ev.State == Cold {
+func (s *Scheduler) adopt(w *worker, ev event.EngineObserved) {
+	m, desired := s.models[event.ModelOf(ev.EngineName)], cmp.Or(ev.ChangingTo, ev.State)
+	if desired == phase.Cold && ev.State == phase.Cold {
 		return
 	}
 
 	unwanted := m == nil || w.OnlyModels != nil && !w.canRun(m)
 	if m == nil { // It holds memory until it has stopped.
-		m = newModel(Model{Name: ev.EngineName})
+		m = newModel(event.Model{Name: ev.EngineName})
 		m.class = w.class
 	} else if ev.Launch != "" && ev.Launch != m.Launch { // The current definition stands in until it has been measured.
 		m = new(*m)
@@ -185,11 +186,11 @@ func (s *Scheduler) adopt(w *worker, ev EngineObserved) {
 		model:      m,
 		name:       ev.EngineName,
 		slot:       slot{w, ev.FirstDevice, cmp.Or(ev.DeviceCount, len(w.devices))},
-		reason:     because(Adopted, "it outlived the last server"),
+		reason:     event.Because(event.Adopted, "it outlived the last server"),
 		offloadMiB: ev.OffloadMiB,
 	}
 	if unwanted {
-		e.retire(because(Removed, "no model uses its worker"))
+		e.retire(event.Because(event.Removed, "no model uses its worker"))
 	}
 	if e.firstDevice+e.gpuCount > len(w.devices) {
 		e.slot = w.allGPUs()
@@ -200,7 +201,7 @@ func (s *Scheduler) adopt(w *worker, ev EngineObserved) {
 	e.register()
 
 	// Account for the state that the engine is in, and then for the one that it is changing to.
-	if ev.State != Cold {
+	if ev.State != phase.Cold {
 		ev.Took = 0 // This keeps the change out of the average durations.
 		if ev.OnDisk {
 			s.transition(e, phase.Discarding, e.reason)
@@ -208,16 +209,16 @@ func (s *Scheduler) adopt(w *worker, ev EngineObserved) {
 		s.completeChange(e, ev)
 		e.applyMeasurements(ev)
 	}
-	if ev.OnDisk && ev.ChangingTo == Asleep {
+	if ev.OnDisk && ev.ChangingTo == phase.Asleep {
 		s.transition(e, phase.Discarding, e.reason)
-	} else if desired != Cold && desired != ev.State {
+	} else if desired != phase.Cold && desired != ev.State {
 		s.transition(e, e.Toward(desired), e.reason)
 	}
-	becomingAwake := desired == Awake && e.State() != Awake
-	if becomingAwake || e.State() == Awake && e.gpu.MiB() == 0 {
+	becomingAwake := desired == phase.Awake && e.State() != phase.Awake
+	if becomingAwake || e.State() == phase.Awake && e.gpu.MiB() == 0 {
 		e.book(e.awakeFootprint(), e.host.MiB())
 	}
-	if desired == Cold {
+	if desired == phase.Cold {
 		s.command(e, phase.Stopping, e.reason, "")
 	}
 }

@@ -7,6 +7,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/models/cost"
 	"github.com/gpupool/gpupool/internal/models/phase"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 	"github.com/gpupool/gpupool/internal/site/unittest"
 )
 
@@ -14,34 +15,34 @@ func TestFailedSleepIsTheReasonForTheStop(t *testing.T) {
 	w := startedWorld()
 	w.wait(time.Minute)
 	w.over(1)
-	w.step(SleepModel{Model: "m"})
-	commands := w.s.Step(w.now, EngineObserved{Worker: 1, EngineName: "m", State: Cold, SwitchFailure: "CUDA error"})
-	unittest.Equal(t, "reported", slices.Contains(commands, Command(Transition{1, "m", phase.Stopped, because(Failed, "CUDA error")})), true)
+	w.step(event.SleepModel{Model: "m"})
+	commands := w.s.Step(w.now, event.EngineObserved{Worker: 1, EngineName: "m", State: phase.Cold, SwitchFailure: "CUDA error"})
+	unittest.Equal(t, "reported", slices.Contains(commands, event.Command(event.Transition{Worker: 1, EngineName: "m", Phase: phase.Stopped, Reason: event.Because(event.Failed, "CUDA error")})), true)
 	unittest.Equal(t, "failures of the model", w.s.models["m"].failures, 0)
 }
 
 func TestGrowthAfterAStartUsesTheHeadroom(t *testing.T) {
 	w := startedWorld()
 	for _, c := range []struct{ measured, booked int64 }{{76000, 76000}, {77500, 76000}, {79872, 77876}} {
-		w.s.Step(w.now, EngineObserved{Worker: 1, EngineName: "m", State: Awake, SizedItself: true, GPUMiB: c.measured})
+		w.s.Step(w.now, event.EngineObserved{Worker: 1, EngineName: "m", State: phase.Awake, SizedItself: true, GPUMiB: c.measured})
 		unittest.Equal(t, "footprint", w.s.engine(1, "m").awakeFootprint(), c.booked)
 	}
 }
 
 func TestNoStartWhileOthersHoldTheGPU(t *testing.T) {
 	s := New(Config{Autoscaled: true})
-	s.Step(epoch, ModelsChanged{All: []Model{{Name: "m", Memory: cost.Model{CanSetKVSize: true, WeightsMiB: 15000, LeastMiB: 16000}}}})
-	s.Step(epoch, RequestArrived{Request: 1, Model: "m"})
+	s.Step(epoch, event.ModelsChanged{All: []event.Model{{Name: "m", Memory: cost.Model{CanSetKVSize: true, WeightsMiB: 15000, LeastMiB: 16000}}}})
+	s.Step(epoch, event.RequestArrived{Request: 1, Model: "m"})
 	for _, usableMiB := range []int64{4800, 78 << 10} {
-		s.Step(epoch, WorkerUpdated{ID: 1, HostMiB: 1 << 20, DeviceMiB: 80 << 10, UsableGPUMiB: usableMiB})
+		s.Step(epoch, event.WorkerUpdated{ID: 1, HostMiB: 1 << 20, DeviceMiB: 80 << 10, UsableGPUMiB: usableMiB})
 		unittest.Equal(t, "started", s.engine(1, "m") != nil, usableMiB > 16000)
 	}
 }
 
 func TestLongestContextStartsBesideASleeper(t *testing.T) {
-	w := &worker{WorkerUpdated: WorkerUpdated{DeviceMiB: 24564, UsableGPUMiB: cost.Usable(24564 - 346)}}
+	w := &worker{WorkerUpdated: event.WorkerUpdated{DeviceMiB: 24564, UsableGPUMiB: cost.Usable(24564 - 346)}}
 	m := cost.Model{CanSetKVSize: true, WeightsMiB: 15622, KVBytesPerToken: 144 << 10, ContextTokens: 18432}
-	e := defaultEngine(slot{worker: w}, newModel(Model{Memory: m}))
+	e := defaultEngine(slot{worker: w}, newModel(event.Model{Memory: m}))
 	unittest.Equal(t, "memory left", w.capacity()-e.awakeMiB, m.AsleepMiB())
 	e.setKVCacheSize(1)
 	unittest.Equal(t, "smallest KV cache", e.kvMiB, m.RequiredKVMiB())

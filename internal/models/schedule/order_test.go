@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/models/cost"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 	"github.com/gpupool/gpupool/internal/site/unittest"
 )
 
@@ -17,7 +18,7 @@ type workstation struct {
 	gpus      int
 	deviceMiB int64
 	added     []truth
-	requests  RequestID
+	requests  event.RequestID
 }
 
 func newWorkstation(gpus int, deviceMiB int64) *workstation {
@@ -44,9 +45,9 @@ func (w *workstation) add(m truth) {
 func (w *workstation) chat(model string) time.Duration {
 	for len(w.workers) < min(w.gpus, len(w.added)) {
 		w.lastID++
-		w.addWorker(WorkerUpdated{ID: w.lastID, HostMiB: 256 << 10, DeviceMiB: w.deviceMiB, UsableGPUMiB: cost.Usable(w.deviceMiB), CanSuspendStart: true})
+		w.addWorker(event.WorkerUpdated{ID: w.lastID, HostMiB: 256 << 10, DeviceMiB: w.deviceMiB, UsableGPUMiB: cost.Usable(w.deviceMiB), CanSuspendStart: true})
 	}
-	w.step(ClassBlocked{Blocked: len(w.workers) == w.gpus})
+	w.step(event.ClassBlocked{Blocked: len(w.workers) == w.gpus})
 	w.requests++
 	began := w.now
 	w.ask(w.requests, model, 100)
@@ -104,7 +105,7 @@ func (w *workstation) playOrder(rng *rand.Rand, catalogue []truth) string {
 			}
 			for _, m := range some {
 				unloads[m.Name]++
-				w.step(UnloadModel{m.Name})
+				w.step(event.UnloadModel{Model: m.Name})
 			}
 			w.wait(time.Second)
 		}

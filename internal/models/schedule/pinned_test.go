@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 	"github.com/gpupool/gpupool/internal/site/unittest"
 )
 
@@ -21,7 +22,7 @@ func TestShutOutOnlyIfNothingCanMakeRoom(t *testing.T) {
 			models = append(models, parseModel(strings.Fields(text)))
 		}
 		w.setModels(models)
-		w.addWorker(WorkerUpdated{ID: 1, Class: models[0].Class.Name, Host: "h", HostMiB: 1000 << 10, DeviceMiB: 80 << 10, UsableGPUMiB: 78 << 10})
+		w.addWorker(event.WorkerUpdated{ID: 1, Class: models[0].Class.Name, Host: "h", HostMiB: 1000 << 10, DeviceMiB: 80 << 10, UsableGPUMiB: 78 << 10})
 		w.ask(1, "p", 0)
 		w.wait(time.Minute)
 		unittest.Equal(t, definitions, w.s.ShutOutBy("m"), want)

@@ -6,26 +6,12 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 )
 
 // Taking back a spare worker is a move. Its models in use start on the other workers while it serves them.
 
-// WorkersReclaimed changes which spare workers queued tasks wait for.
-type WorkersReclaimed struct {
-	Wanted []ReclaimedWorker
-	Kept   []WorkerID // no longer wanted
-}
-
-func (WorkersReclaimed) event() {}
-
-// ReclaimedWorker is a spare worker whose GPUs a queued task gets.
-type ReclaimedWorker struct {
-	Worker WorkerID
-	Reason Reason
-	By     work.Time // when it would be preempted; 0 means never
-}
-
-func (s *Scheduler) setReclaimed(ev WorkersReclaimed) {
+func (s *Scheduler) setReclaimed(ev event.WorkersReclaimed) {
 	for _, id := range ev.Kept {
 		if w := s.worker(id); w != nil && w.exit.phase == reclaimed {
 			w.exit = exit{}
@@ -74,7 +60,7 @@ func (s *Scheduler) emptyReclaimed() {
 	}
 	for _, w := range done {
 		w.noteTaken()
-		s.retireWorker(w, Reason{})
+		s.retireWorker(w, event.Reason{})
 		for _, e := range w.engines {
 			if e.hasSuccessor() && e.departure.stage == starting {
 				s.endMove(e.departure, abandoned) // Requests now wait for that start.

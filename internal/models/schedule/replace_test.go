@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 	"github.com/gpupool/gpupool/internal/site/unittest"
 )
 
@@ -14,7 +15,7 @@ func TestEnginesLeaveOneAtATimeUnlessTheirGPUHasCollapsed(t *testing.T) {
 		neighbourLeaves, want bool
 	}{{0, false, false}, {100, false, true}, {100, true, false}, {1000, true, true}} {
 		w := playing(t, "a sleeps gpu=60; b sleeps gpu=60; c sleeps gpu=60", "worker 1")
-		for id := range RequestID(6) {
+		for id := range event.RequestID(6) {
 			w.ask(id+1, []string{"a", "b", "c"}[id%3], 0)
 			w.wait(20 * time.Second)
 			w.over(id + 1)
@@ -28,7 +29,7 @@ func TestEnginesLeaveOneAtATimeUnlessTheirGPUHasCollapsed(t *testing.T) {
 			}
 		}
 		if c.neighbourLeaves {
-			w.s.engine(1, "c").retire(because(Moved, "test"))
+			w.s.engine(1, "c").retire(event.Because(event.Moved, "test"))
 		}
 		unittest.Equal(t, fmt.Sprintf("%+v", c), e.worthRestartingElsewhere(w.now, w.s.newEngine(w.s.worker(2).allGPUs(), e.model, e)), c.want)
 	}

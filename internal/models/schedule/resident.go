@@ -5,6 +5,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/layout"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 	"github.com/gpupool/gpupool/internal/models/schedule/load"
 )
 
@@ -184,7 +185,7 @@ func (c *class) countHoused() (housed, lacking int) {
 }
 
 // IsResident reports whether an engine has its worker to itself because of its model's load.
-func (s *workerSet) IsResident(id WorkerID, name string) bool {
+func (s *workerSet) IsResident(id event.WorkerID, name string) bool {
 	e := s.engine(id, name)
 	return e != nil && e.ownsWorker()
 }

@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 	"github.com/gpupool/gpupool/internal/site/unittest"
 )
 
@@ -16,7 +17,7 @@ func (w *world) keepBusy(t *testing.T, model string, first, seconds int) (log st
 		if id < first+seconds {
 			script = fmt.Sprintf("ask %s %d then=1s", model, id)
 		}
-		if r := w.s.requests[RequestID(id-4)]; r != nil && r.engine != nil {
+		if r := w.s.requests[event.RequestID(id-4)]; r != nil && r.engine != nil {
 			script = fmt.Sprintf("tokens %d 200; over %d; %s", id-4, id-4, script)
 		}
 		log += w.play(t, script) + "\n"

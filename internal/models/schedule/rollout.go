@@ -6,6 +6,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/schedule/capacity"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 )
 
 // A rollout replaces outdated engines in the way that moves and resizes do. The successor starts in the background, and
@@ -19,7 +20,7 @@ type rolloutWait struct {
 
 // revise makes x the current revision of m. Engines keep the revision that they were started with, so that returning to
 // it restarts nothing.
-func (s *Scheduler) revise(m *model, x Model) {
+func (s *Scheduler) revise(m *model, x event.Model) {
 	previous := *m
 	if m.Launch != x.Launch {
 		m.learned = learned{kvTokens: m.kvTokens} // The traffic stays the same.
@@ -33,7 +34,7 @@ func (s *Scheduler) revise(m *model, x Model) {
 		if e.model.Launch == x.Launch {
 			m.learned, e.model, e.rolloutWait = e.model.learned, m, rolloutWait{}
 			if x.OnTrial && e.Started() && e.usable() { // A successor of the abandoned revision may still be starting.
-				s.emit(RevisionTried{Model: x.Name, Launch: x.Launch, Unproven: e.unproven})
+				s.emit(event.RevisionTried{Model: x.Name, Launch: x.Launch, Unproven: e.unproven})
 			}
 		}
 		e.model.Pinned, e.model.MinReplicas, e.model.TTL = x.Pinned, x.MinReplicas, x.TTL
@@ -84,7 +85,7 @@ func (s *Scheduler) rollOut() {
 			switch {
 			case !e.Started():
 				if !m.OnTrial || e.model.OnTrial || !e.neededAwake() { // Otherwise requests wait for a revision that works.
-					s.stop(e, because(Changed, "its revision is no longer wanted"))
+					s.stop(e, event.Because(event.Changed, "its revision is no longer wanted"))
 				}
 			case !e.staysOnGPUs():
 				slots--
@@ -104,7 +105,7 @@ func (s *Scheduler) rollOut() {
 func (s *Scheduler) resumeRollout(old *engine) {
 	m := old.model.current
 	for _, next := range m.engines {
-		isAdoptedStart := next.reason.Code == Adopted && !next.Started()
+		isAdoptedStart := next.reason.Code == event.Adopted && !next.Started()
 		if isAdoptedStart && next.model == m && next.replaces() == nil && old.readyAndStaying() {
 			s.beginMove(&move{from: old, to: next}, starting)
 		}
@@ -164,7 +165,7 @@ func (s *Scheduler) replaceOutdated(old *engine) bool {
 			}
 			return true
 		}
-		s.beginMove(&move{from: old, why: because(Changed, "there is no room for its successor beside it")}, givingWay)
+		s.beginMove(&move{from: old, why: event.Because(event.Changed, "there is no room for its successor beside it")}, givingWay)
 		return false
 	default:
 		c.claimSlot(s.now, capacity.Rollout)
@@ -177,5 +178,5 @@ func (s *Scheduler) failRevision(m *model, failure string) {
 	m.lastFailure = failure
 	s.endStandby(m, abandoned)
 	s.refuseWhere(m, m.brokenReason(), func(r *request) bool { return r.IsLoadCommand || r.NeedsCurrent })
-	s.emit(RevisionTried{Model: m.Name, Launch: m.Launch, Failure: failure})
+	s.emit(event.RevisionTried{Model: m.Name, Launch: m.Launch, Failure: failure})
 }

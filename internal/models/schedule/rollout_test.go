@@ -4,12 +4,14 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/gpupool/gpupool/internal/models/phase"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 	"github.com/gpupool/gpupool/internal/site/unittest"
 )
 
 func TestRevisionFailsWithItsWorkers(t *testing.T) {
 	w := playing(t, "a", "worker 1 awake=a; models a program=new class=new trial")
-	w.step(ClassFailed{Class: "new", Failure: "no such image"})
+	w.step(event.ClassFailed{Class: "new", Failure: "no such image"})
 	pending, failure := w.s.Rollout("a")
 	unittest.Equal(t, "pending", pending, true)
 	unittest.Equal(t, "failure", failure, "no such image")
@@ -37,10 +39,10 @@ func TestOnlyOneModelGivesWayAtATime(t *testing.T) {
 
 func TestAdoptedSuccessorFindsItsPredecessor(t *testing.T) {
 	w := playing(t, "a sleeps program=new", "wait")
-	w.s.Step(w.now, WorkerUpdated{ID: 1, HostMiB: 1 << 20, DeviceMiB: 80 << 10, UsableGPUMiB: 78 << 10, Engines: []EngineObserved{
-		{EngineName: "a", Launch: "old", State: Awake}, {EngineName: EngineName("a", 2), Launch: "new", State: Cold, ChangingTo: Awake},
+	w.s.Step(w.now, event.WorkerUpdated{ID: 1, HostMiB: 1 << 20, DeviceMiB: 80 << 10, UsableGPUMiB: 78 << 10, Engines: []event.EngineObserved{
+		{EngineName: "a", Launch: "old", State: phase.Awake}, {EngineName: event.EngineName("a", 2), Launch: "new", State: phase.Cold, ChangingTo: phase.Awake},
 	}})
-	unittest.Equal(t, "linked", w.s.engine(1, EngineName("a", 2)).replaces() == w.s.engine(1, "a"), true)
+	unittest.Equal(t, "linked", w.s.engine(1, event.EngineName("a", 2)).replaces() == w.s.engine(1, "a"), true)
 }
 
 func TestEmptyWorkerOfACordonedNodeIsReleased(t *testing.T) {

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/models/layout"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 	"github.com/gpupool/gpupool/internal/site/unittest"
 )
 
@@ -111,7 +112,7 @@ func TestBurstAndTheBacklogOfAStartAreNotShed(t *testing.T) {
 	const model, full = "a gpu=60 sized pauses", "usage 1 a kv=95 waiting=1"
 	ask := func(w *world, first, n int) {
 		for id := range n {
-			w.ask(RequestID(first+id), "a", 0)
+			w.ask(event.RequestID(first+id), "a", 0)
 		}
 	}
 	w := playing(t, model, "worker 1; ask a 99 then=11s; over 99 then=5m")

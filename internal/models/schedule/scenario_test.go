@@ -12,6 +12,8 @@ import (
 	"github.com/cockroachdb/datadriven"
 
 	"github.com/gpupool/gpupool/internal/models/cost"
+	"github.com/gpupool/gpupool/internal/models/phase"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 )
 
 // TestScenarios plays the scripts in testdata. Lines with ">" are the scheduler's commands. Run with
@@ -72,54 +74,54 @@ func (w *world) directive(d *datadriven.TestData) error {
 		}
 		w.setModels(all)
 	case "worker": // ID [class=] [host=] [ram=GiB] [pod=] [gpus=] [gpu=GiB] [only=MODEL] [fake] [old] [asleep=MODEL] [awake=MODEL]
-		x := WorkerUpdated{ID: WorkerID(id(0)), Class: o["class"], Host: o["host"], HostMiB: o.number("ram", 1000) << 10, DeviceMiB: 80 << 10,
+		x := event.WorkerUpdated{ID: event.WorkerID(id(0)), Class: o["class"], Host: o["host"], HostMiB: o.number("ram", 1000) << 10, DeviceMiB: 80 << 10,
 			UsableGPUMiB: o.number("gpu", 78) << 10, Devices: int(o.number("gpus", 1)), MemoryLimitKey: o["pod"], MachineMiB: o.number("machine", 0) << 10, Fake: o.has("fake"), CanSuspendStart: !o.has("old")}
 		if m, ok := w.models[o["awake"]]; ok {
-			x.Engines = append(x.Engines, EngineObserved{EngineName: m.Name, Launch: o["program"], DeviceCount: max(m.Class.Milli/1000, 1), State: Awake, GPUMiB: m.gpuMiB, Abilities: m.Abilities})
+			x.Engines = append(x.Engines, event.EngineObserved{EngineName: m.Name, Launch: o["program"], DeviceCount: max(m.Class.Milli/1000, 1), State: phase.Awake, GPUMiB: m.gpuMiB, Abilities: m.Abilities})
 		}
 		if m, ok := w.models[o["asleep"]]; ok {
-			x.Engines = append(x.Engines, EngineObserved{EngineName: m.Name, Launch: o["program"], DeviceCount: max(m.Class.Milli/1000, 1), State: Asleep, GPUMiB: m.residueMiB, Abilities: m.Abilities})
+			x.Engines = append(x.Engines, event.EngineObserved{EngineName: m.Name, Launch: o["program"], DeviceCount: max(m.Class.Milli/1000, 1), State: phase.Asleep, GPUMiB: m.residueMiB, Abilities: m.Abilities})
 		}
 		if o.has("only") {
 			x.OnlyModels = []string{o["only"]}
 		}
 		w.addWorker(x)
 	case "cordon", "uncordon": // ID
-		x := w.s.worker(WorkerID(id(0))).WorkerUpdated
+		x := w.s.worker(event.WorkerID(id(0))).WorkerUpdated
 		x.Cordoned = d.Cmd == "cordon"
 		w.step(x)
 	case "leave": // ID in=
-		w.step(WorkerPreempted{WorkerID(id(0)), w.now.Add(o.duration("in", 0))})
+		w.step(event.WorkerPreempted{Worker: event.WorkerID(id(0)), Deadline: w.now.Add(o.duration("in", 0))})
 	case "gone": // ID
-		w.removeWorker(WorkerID(id(0)))
+		w.removeWorker(event.WorkerID(id(0)))
 	case "blocked", "granted": // [class=]
-		w.step(ClassBlocked{o["class"], d.Cmd == "blocked"})
+		w.step(event.ClassBlocked{Class: o["class"], Blocked: d.Cmd == "blocked"})
 	case "drain": // ID
-		w.step(DrainWorker{WorkerID(id(0)), because(Reclaimed, "test")})
+		w.step(event.DrainWorker{Worker: event.WorkerID(id(0)), Reason: event.Because(event.Reclaimed, "test")})
 	case "reclaim": // ID [in=]
-		x := ReclaimedWorker{WorkerID(id(0)), because(Reclaimed, "test"), w.now.Add(o.duration("in", time.Hour))}
-		w.step(WorkersReclaimed{Wanted: []ReclaimedWorker{x}})
+		x := event.ReclaimedWorker{Worker: event.WorkerID(id(0)), Reason: event.Because(event.Reclaimed, "test"), By: w.now.Add(o.duration("in", time.Hour))}
+		w.step(event.WorkersReclaimed{Wanted: []event.ReclaimedWorker{x}})
 	case "keep": // ID
-		w.step(WorkersReclaimed{Kept: []WorkerID{WorkerID(id(0))}})
+		w.step(event.WorkersReclaimed{Kept: []event.WorkerID{event.WorkerID(id(0))}})
 	case "unload": // MODEL
-		w.step(UnloadModel{args[0]})
+		w.step(event.UnloadModel{Model: args[0]})
 	case "idle":
 		w.logf("idle workers: %v", w.s.IdleWorkers(w.now, 10*time.Second))
 	case "ask", "load": // MODEL ID... [prompt=] [conversation=] [worker=] [whole] [backlog] [unpausable] [then=DURATION]
 		for i := 1; i < len(args) && id(i) != 0; i++ {
-			w.clients[RequestID(id(i))] = &client{model: args[0], queued: w.now, patient: d.Cmd == "load" || o.has("whole") || o.has("backlog")}
-			w.step(RequestArrived{Request: RequestID(id(i)), Model: args[0], PromptTokens: int(o.number("prompt", 0)), IsLoadCommand: d.Cmd == "load", NeedsCurrent: d.Cmd == "load",
+			w.clients[event.RequestID(id(i))] = &client{model: args[0], queued: w.now, patient: d.Cmd == "load" || o.has("whole") || o.has("backlog")}
+			w.step(event.RequestArrived{Request: event.RequestID(id(i)), Model: args[0], PromptTokens: int(o.number("prompt", 0)), IsLoadCommand: d.Cmd == "load", NeedsCurrent: d.Cmd == "load",
 				Unstreamed: o.has("whole") || o.has("backlog"), Backlog: o.has("backlog"), CannotPause: o.has("unpausable"),
-				AffinityKey: uint64(o.number("conversation", 0)), Worker: WorkerID(o.number("worker", 0))})
+				AffinityKey: uint64(o.number("conversation", 0)), Worker: event.WorkerID(o.number("worker", 0))})
 		}
 	case "tokens": // ID COUNT [reserve=DURATION]
-		r := w.clients[RequestID(id(0))]
+		r := w.clients[event.RequestID(id(0))]
 		r.tokens, r.paced = r.tokens+int(id(1)), o.has("reserve")
-		w.step(TokensGenerated{RequestID(id(0)), int(id(1)), o.duration("reserve", 0)})
+		w.step(event.TokensGenerated{Request: event.RequestID(id(0)), Tokens: int(id(1)), Buffered: o.duration("reserve", 0)})
 	case "usage": // WORKER MODEL kv=PERCENT [waiting=]
-		w.step(EngineUsage{WorkerID(id(0)), args[1], float64(o.number("kv", 0)) / 100, int(o.number("waiting", 0))})
+		w.step(event.EngineUsage{Worker: event.WorkerID(id(0)), EngineName: args[1], KVCacheUsage: float64(o.number("kv", 0)) / 100, QueuedInEngine: int(o.number("waiting", 0))})
 	case "stalled": // WORKER MODEL
-		w.step(StartStalled{WorkerID(id(0)), strings.ReplaceAll(args[1], "/", "\t"), true})
+		w.step(event.StartStalled{Worker: event.WorkerID(id(0)), EngineName: strings.ReplaceAll(args[1], "/", "\t"), Stalled: true})
 	case "keep-warm":
 		w.s.cfg.Autoscaled = false
 		for _, p := range w.s.pools {
@@ -129,15 +131,15 @@ func (w *world) directive(d *datadriven.TestData) error {
 		w.s.cfg.NoPrewarm = true
 	case "over": // ID...
 		for i := 0; i < len(args) && id(i) != 0; i++ {
-			w.over(RequestID(id(i)))
+			w.over(event.RequestID(id(i)))
 		}
 	case "fail": // WORKER MODEL [oom] [kv=GiB] [permanent]
-		w.report(EngineObserved{Worker: WorkerID(id(0)), EngineName: strings.ReplaceAll(args[1], "/", "\t"), State: Cold, Failure: "exit code 1", Permanent: o.has("permanent"), OutOfMemory: o.has("oom"), NeedKVMiB: o.number("kv", 0) << 10})
+		w.report(event.EngineObserved{Worker: event.WorkerID(id(0)), EngineName: strings.ReplaceAll(args[1], "/", "\t"), State: phase.Cold, Failure: "exit code 1", Permanent: o.has("permanent"), OutOfMemory: o.has("oom"), NeedKVMiB: o.number("kv", 0) << 10})
 	case "refuse": // WORKER MODEL, which is being paused
-		e := w.workers[WorkerID(id(0))].engines[args[1]]
-		w.cancel(WorkerID(id(0)), args[1])
-		e.want, e.CanSleepMidRequest = Awake, false
-		w.report(EngineObserved{Worker: WorkerID(id(0)), EngineName: args[1], State: Awake, SleepRefused: true})
+		e := w.workers[event.WorkerID(id(0))].engines[args[1]]
+		w.cancel(event.WorkerID(id(0)), args[1])
+		e.want, e.CanSleepMidRequest = phase.Awake, false
+		w.report(event.EngineObserved{Worker: event.WorkerID(id(0)), EngineName: args[1], State: phase.Awake, SleepRefused: true})
 	case "hang": // No change that is under way is ever reported.
 		w.pending = nil
 	case "reasons": // From here on, transitions are logged.
@@ -176,8 +178,8 @@ func parseModel(words []string) truth {
 	o := parseOptions(words[1:])
 	m := truth{gpuMiB: o.number("gpu", 30) << 10, residueMiB: 1536, sleeperMiB: o.number("ram", 16) << 10, loadedMiB: o.number("loaded", 0) << 10,
 		start: o.duration("start", 10*time.Second), transfer: o.duration("transfer", time.Second),
-		Abilities: Abilities{CanSleep: o.has("sleeps") || o.has("pauses"), CanSleepMidRequest: o.has("pauses"), CanRestOnDisk: o.has("disk"), CanReloadWeights: o.has("family")}}
-	m.Model = Model{Name: words[0], Class: Class{Name: o["class"], Milli: int(o.number("milli", 1000))}, FallbackClasses: strings.Fields(strings.ReplaceAll(o["guest"], "+", " ")), Family: o["family"], Launch: o["program"],
+		Abilities: event.Abilities{CanSleep: o.has("sleeps") || o.has("pauses"), CanSleepMidRequest: o.has("pauses"), CanRestOnDisk: o.has("disk"), CanReloadWeights: o.has("family")}}
+	m.Model = event.Model{Name: words[0], Class: event.Class{Name: o["class"], Milli: int(o.number("milli", 1000))}, FallbackClasses: strings.Fields(strings.ReplaceAll(o["guest"], "+", " ")), Family: o["family"], Launch: o["program"],
 		Parallel: int(o.number("parallel", 0)), MaxReplicas: int(o.number("copies", 0)), MinReplicas: int(o.number("min", 0)), Pinned: o.has("pinned"),
 		TTL: o.duration("ttl", 0), QueueTimeout: o.duration("patience", 0), RunByDaemon: o.has("external"), OnePerHost: o.has("named"), OnTrial: o.has("trial"), PastRequests: o.number("demand", 0),
 		Memory: cost.Model{CanSleep: m.CanSleep, DeclaredLimitMiB: m.gpuMiB, WeightsMiB: m.sleeperMiB - processMiB},

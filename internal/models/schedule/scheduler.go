@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 )
 
 // Config holds the scheduler's settings. Zero values select the defaults.
@@ -37,10 +38,10 @@ type Scheduler struct {
 	*clock
 	planner
 	victimSelector
-	out   []Command
+	out   []event.Command
 	fault error
 
-	requests map[RequestID]*request
+	requests map[event.RequestID]*request
 
 	displacement        *displacement  // the class for which other classes' workers are being drained
 	lastBackgroundRound work.Time      // when background starts (those that no request waits for) were last considered
@@ -75,73 +76,73 @@ func New(cfg Config) *Scheduler {
 	cfg.WorkerIdleTimeout = cmp.Or(cfg.WorkerIdleTimeout, 5*time.Minute)
 	c := &clock{}
 	return &Scheduler{clock: c, victimSelector: victimSelector{c},
-		planner: planner{clock: c, cfg: cfg, models: map[string]*model{}}, requests: map[RequestID]*request{}}
+		planner: planner{clock: c, cfg: cfg, models: map[string]*model{}}, requests: map[event.RequestID]*request{}}
 }
 
 // Step applies an event and returns the commands that follow. They are valid until the next Step.
-func (s *Scheduler) Step(now work.Time, ev Event) []Command {
+func (s *Scheduler) Step(now work.Time, ev event.Event) []event.Command {
 	s.now, s.out = max(now, s.now), s.out[:0]
 	needsCycle := true
 	switch ev := ev.(type) {
-	case ModelsChanged:
+	case event.ModelsChanged:
 		for _, w := range ev.Workers {
 			s.setWorker(w)
 		}
 		s.setModels(ev.All)
 		s.rememberSamples()
-	case WorkerUpdated:
+	case event.WorkerUpdated:
 		s.setWorker(ev)
 		s.rememberSamples()
-	case WorkerPreempted:
+	case event.WorkerPreempted:
 		if w := s.worker(ev.Worker); w != nil {
 			s.preempt(w, ev.Deadline)
 		}
-	case WorkerExited:
+	case event.WorkerExited:
 		s.removeWorker(ev)
 		s.rememberSamples()
-	case DrainWorker:
+	case event.DrainWorker:
 		if w := s.worker(ev.Worker); w != nil {
-			if ev.Reason.Code == Reclaimed {
+			if ev.Reason.Code == event.Reclaimed {
 				w.noteTaken()
 			}
 			s.retireWorker(w, ev.Reason)
 		}
-	case WorkersReclaimed:
+	case event.WorkersReclaimed:
 		s.setReclaimed(ev)
-	case UnloadModel:
+	case event.UnloadModel:
 		if m := s.models[ev.Model]; m != nil {
-			s.unload(m, because(Operator, "it was unloaded"))
+			s.unload(m, event.Because(event.Operator, "it was unloaded"))
 		}
-	case SleepModel:
+	case event.SleepModel:
 		if m := s.models[ev.Model]; m != nil {
 			s.sleepIdle(m, ev.ToDisk)
 		}
-	case ClassBlocked:
+	case event.ClassBlocked:
 		s.class(ev.Class).setAwaitingGPUs(ev.Blocked, s.now)
-	case ClassFailed:
+	case event.ClassFailed:
 		for _, m := range s.class(ev.Class).models {
 			if pending, _ := s.Rollout(m.Name); pending || m.OnTrial {
 				s.failRevision(m, ev.Failure)
 			}
 		}
-	case ClassStarved:
+	case event.ClassStarved:
 		s.class(ev.Class).jobs = ev.Jobs
-	case EngineObserved:
+	case event.EngineObserved:
 		s.observe(ev)
-	case InferenceEnded:
-		needsCycle = ev.apply(s)
-	case StartStalled:
+	case event.InferenceEnded:
+		needsCycle = s.observeInference(ev)
+	case event.StartStalled:
 		s.setStalled(ev)
-	case EngineUsage:
+	case event.EngineUsage:
 		needsCycle = s.recordUsage(ev)
-	case RequestArrived:
+	case event.RequestArrived:
 		needsCycle = s.enqueue(ev)
-	case TokensGenerated:
+	case event.TokensGenerated:
 		s.recordTokens(ev)
 		needsCycle = false
-	case RequestFinished:
+	case event.RequestFinished:
 		needsCycle = s.finish(ev.Request)
-	case Tick: // Only the time has changed.
+	case event.Tick: // Only the time has changed.
 	}
 	if needsCycle && s.dueOrPostpone(s.lastCycle.Add(s.cycleInterval())) {
 		s.schedule()
@@ -223,7 +224,7 @@ func (s *Scheduler) adjustEngines() {
 	s.updateAllBuffering()
 }
 
-func (s *Scheduler) emit(c Command) { s.out = append(s.out, c) }
+func (s *Scheduler) emit(c event.Command) { s.out = append(s.out, c) }
 
 // dueOrSetTimer reports whether t has come. If not, it requests a Tick at t.
 func (s *clock) dueOrSetTimer(t work.Time) bool {

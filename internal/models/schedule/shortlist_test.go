@@ -5,6 +5,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 )
 
 // TestClusterServesEveryModel runs beyond the limits of shortlist.go, where cycles are postponed and cold models take turns.
@@ -18,14 +20,14 @@ func TestClusterServesEveryModel(t *testing.T) {
 	all[0].FilesOn = []string{fmt.Sprint(workers - 1)}
 	w.setModels(all)
 	for i := range workers {
-		w.addWorker(WorkerUpdated{ID: WorkerID(i + 1), Host: fmt.Sprint(i), HostMiB: 1 << 20, DeviceMiB: 80 << 10, UsableGPUMiB: 78 << 10})
+		w.addWorker(event.WorkerUpdated{ID: event.WorkerID(i + 1), Host: fmt.Sprint(i), HostMiB: 1 << 20, DeviceMiB: 80 << 10, UsableGPUMiB: 78 << 10})
 	}
 	for i, m := range all {
-		w.ask(RequestID(i+1), m.Name, 0)
+		w.ask(event.RequestID(i+1), m.Name, 0)
 	}
 	for range 60 {
 		w.wait(time.Second)
-		for id := RequestID(1); id <= models; id++ {
+		for id := event.RequestID(1); id <= models; id++ {
 			if c := w.clients[id]; c != nil && c.worker != 0 {
 				w.over(id)
 			}

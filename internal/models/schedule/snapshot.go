@@ -6,12 +6,14 @@ import (
 
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/cost"
+	"github.com/gpupool/gpupool/internal/models/phase"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 )
 
 // Ledger is a snapshot of one worker's memory accounting. GPU figures are per device. ReservedMiB is the memory
 // reserved for engines on the fullest device.
 type Ledger struct {
-	Worker                           WorkerID
+	Worker                           event.WorkerID
 	CapacityMiB, ReservedMiB         int64 // both 0 if the worker's memory is unknown
 	HostCapacityMiB, HostReservedMiB int64
 	DeviceReservedMiB                []int64
@@ -24,12 +26,12 @@ type Entry struct {
 	Name                     string // see ModelOf
 	FirstDevice, DeviceCount int    // see SetEngineState
 	OffloadMiB               int64
-	State, Desired           State // the reported and the desired state
-	OnDisk                   bool  // see EngineObserved
+	State, Desired           phase.State // the reported and the desired state
+	OnDisk                   bool        // see EngineObserved
 	GPUMiB, HostMiB          int64
 
 	// Measured values, or estimates where nothing has been measured yet.
-	Abilities
+	event.Abilities
 	Times               cost.Times
 	AwakeMiB, AsleepMiB int64
 	KVTokens            int
@@ -71,7 +73,7 @@ func (s *Scheduler) Ledgers() (all []Ledger) {
 			if w.UsableGPUMiB > 0 {
 				x.GPUMiB = e.gpu.MiB()
 			}
-			if e.Desired() == Asleep {
+			if e.Desired() == phase.Asleep {
 				// Work out a wakeup for an imaginary request, without executing it.
 				p := s.wakeupFor(waitingModel{model: e.model.current, due: s.now.Add(e.model.TTFT)}, e, false /* isNew */)
 				if p != nil {

@@ -4,10 +4,11 @@ import (
 	"cmp"
 
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 )
 
 // SpareMemory returns what a worker of one GPU could do without. The caller judges whether the worker is idle.
-func (s *planner) SpareMemory(id WorkerID) work.SpareMemory {
+func (s *planner) SpareMemory(id event.WorkerID) work.SpareMemory {
 	w := s.worker(id)
 	if w == nil || len(w.devices) != 1 || w.UsableGPUMiB == 0 {
 		return work.SpareMemory{}

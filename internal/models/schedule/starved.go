@@ -8,14 +8,6 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// ClassStarved says whether other tasks hold the GPUs for a class's next worker, and until when.
-type ClassStarved struct {
-	Class string
-	Jobs  work.JobsInTheWay
-}
-
-func (ClassStarved) event() {}
-
 // unknownEndRetry is when a client should try again if nobody knows when a job will end.
 const unknownEndRetry = time.Minute
 

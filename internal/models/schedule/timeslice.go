@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/models/phase"
 	"github.com/gpupool/gpupool/internal/models/slo"
 )
 
@@ -119,9 +120,9 @@ func (v *victim) schedulePause(now work.Time, waiting waitingModel, switchTime, 
 // on which an engine runs, and type engine embeds it.
 func (sl slot) countEngines() (awake, paused int) {
 	for _, e := range sl.occupants() {
-		if e.Desired() == Awake && e.Started() {
+		if e.Desired() == phase.Awake && e.Started() {
 			awake++
-		} else if e.Desired() == Asleep && !e.idle() {
+		} else if e.Desired() == phase.Asleep && !e.idle() {
 			paused++
 		}
 	}

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/models/cost"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 	"github.com/gpupool/gpupool/internal/site/unittest"
 )
 
@@ -53,6 +54,6 @@ func TestPauseWaitsForPrefill(t *testing.T) {
 	recomputed := e.minTimeSliceForPrefill(w.now)
 	e.offloadMiB = 1024
 	unittest.Equal(t, "with a cache in host memory", e.minTimeSliceForPrefill(w.now), recomputed/2)
-	w.s.sleep(e, because(Operator, "test"))
+	w.s.sleep(e, event.Because(event.Operator, "test"))
 	unittest.Equal(t, "slices without a token", []int{w.s.requests[1].timeSlicesWithoutToken, w.s.requests[2].timeSlicesWithoutToken}, []int{1, 0})
 }

@@ -8,6 +8,8 @@ import (
 
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/cost"
+	"github.com/gpupool/gpupool/internal/models/phase"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 )
 
 // Each scheduling cycle lists the models that wait for an engine (collectWaitingModels). For each in turn, it compares waking
@@ -41,16 +43,16 @@ func (s *Scheduler) collectWaitingModels() []waitingModel {
 	for _, m := range s.active {
 		replicas, wakePending, unserved := 0, false, len(m.queue)
 		for _, e := range m.engines {
-			mustWake := e.Desired() == Asleep && !e.idle()
+			mustWake := e.Desired() == phase.Asleep && !e.idle()
 			if mustWake {
 				all = append(all, waitingModel{model: m, pausedEngine: e, due: min(e.deadline(), m.queueDeadline())})
-			} else if e.Desired() == Asleep && e.hasBoundRequests() { // Queued requests need this particular replica.
+			} else if e.Desired() == phase.Asleep && e.hasBoundRequests() { // Queued requests need this particular replica.
 				all = append(all, waitingModel{model: m, pausedEngine: e, due: m.queueDeadline()})
 				mustWake = true
 			}
-			if e.usable() && e.replaces() == nil && (mustWake || e.Desired() == Awake) {
+			if e.usable() && e.replaces() == nil && (mustWake || e.Desired() == phase.Awake) {
 				replicas++
-				wakePending = wakePending || e.Started() && e.State() != Awake || mustWake
+				wakePending = wakePending || e.Started() && e.State() != phase.Awake || mustWake
 				if !e.Started() {
 					unserved -= e.firstBatch()
 				}
@@ -159,7 +161,7 @@ func (s *Scheduler) serve(d waitingModel) {
 		return
 	}
 	if m.staysApart() && d.pausedEngine == nil && (d.extraReplica || len(m.engines) == 0) { // houseResidents starts its engines.
-		if !m.hasEngine(func(e *engine) bool { return e.usable() && e.Desired() == Asleep }) {
+		if !m.hasEngine(func(e *engine) bool { return e.usable() && e.Desired() == phase.Asleep }) {
 			return
 		}
 	}
@@ -218,7 +220,7 @@ func (s *Scheduler) bestWakeup(d waitingModel) (best *wakeup) {
 	// Consider waking one of the model's own engines.
 	skipColdStart := false
 	for _, e := range m.engines {
-		if e.usable() && e.Desired() == Asleep && e.idle() && e.replaces() == nil && !e.blockedByPinned() {
+		if e.usable() && e.Desired() == phase.Asleep && e.idle() && e.replaces() == nil && !e.blockedByPinned() {
 			// Prefer waking: a slow cold start would hold other models' memory for longer than this waiting model has to wait.
 			skipColdStart = skipColdStart || !e.Started() || m.timesOn(e.worker).Start > m.TTFT/2
 			consider(s.wakeupFor(d, e, false /* isNew */))
@@ -276,7 +278,7 @@ func (s *Scheduler) accepts(w *worker, m *model) bool {
 	// supports only one (OnlyModels is set). It also waits for one that is being evicted from the worker.
 	inTheWay := func(e *engine) bool {
 		clashes := e.worker.Host == w.Host && (m.OnePerHost || e.model.OnePerHost)
-		isBeingEvicted := e.name == m.Name && e.Desired() == Cold && !e.retired()
+		isBeingEvicted := e.name == m.Name && e.Desired() == phase.Cold && !e.retired()
 		fillsWorker := e.worker == w && (w.OnlyModels != nil || isBeingEvicted)
 		return clashes || fillsWorker
 	}
@@ -299,7 +301,7 @@ func (s *Scheduler) canReload(e *engine, d waitingModel) bool {
 		return true
 	}
 	// d.due minus the TTFT SLO is roughly when the waiting model began to wait.
-	return e.Desired() == Awake && !s.dueOrSetTimer(d.due.Add(m.timesOn(e.worker).Start/4-m.TTFT))
+	return e.Desired() == phase.Awake && !s.dueOrSetTimer(d.due.Add(m.timesOn(e.worker).Start/4-m.TTFT))
 }
 
 // wakeupFor works out how to make one engine awake for a waiting model. It returns nil if there is no memory for it.
@@ -323,7 +325,7 @@ func (s *Scheduler) wakeupFor(d waitingModel, e *engine, isNew bool) *wakeup {
 		// The engine's model pays for a reload of its own if it is requested again soon.
 		p.duration = times.Reload
 		p.score = time.Duration(e.model.DutyCycle() * float64(times.Reload))
-		if e.Desired() == Asleep {
+		if e.Desired() == phase.Asleep {
 			p.duration += times.Wake
 		}
 		if e.neededAwake() {
@@ -359,7 +361,7 @@ func (s *Scheduler) execute(d waitingModel, p *wakeup) bool {
 	w := p.engine.worker
 	m := d.model
 	// A wake must not overlap with another engine going to sleep on the same GPUs.
-	fits := (p.needMiB == 0 || p.needMiB <= e.freeMiB()) && !e.transferring(Asleep) && !p.awaitsRivals
+	fits := (p.needMiB == 0 || p.needMiB <= e.freeMiB()) && !e.transferring(phase.Asleep) && !p.awaitsRivals
 	e.neededByWaitingModel = true // Later waiting models in this cycle must leave this engine alone.
 
 	// Displace the victims if the time has come. Until then, a victim that has reached drainAt takes no new requests.
@@ -372,7 +374,7 @@ func (s *Scheduler) execute(d waitingModel, p *wakeup) bool {
 		}
 		if canDisplaceNow {
 			m.reserveSlot(e.slot)
-			s.displaceEngine(v, because(GPUMemory, "%d MiB of GPU memory were needed, and it frees %d", p.needMiB, v.freesMiB).inFavourOf(m))
+			s.displaceEngine(v, event.Because(event.GPUMemory, "%d MiB of GPU memory were needed, and it frees %d", p.needMiB, v.freesMiB).InFavourOf(m.Name))
 		} else if v.drainAt != 0 && s.dueOrSetTimer(v.drainAt) {
 			v.beginDrain()
 		}
@@ -388,23 +390,23 @@ func (s *Scheduler) execute(d waitingModel, p *wakeup) bool {
 	if mustWait {
 		if (p.isNew || e.onDisk()) && m.prefetchedOn != w.hostMemory {
 			m.prefetchedOn = w.hostMemory
-			s.emit(Prefetch{w.ID, m.Name})
+			s.emit(event.Prefetch{Worker: w.ID, Model: m.Name})
 		}
 		return false
 	}
 
-	why := because(Requested, "requests waiting: %d", len(m.queue)+len(e.requests))
+	why := event.Because(event.Requested, "requests waiting: %d", len(m.queue)+len(e.requests))
 	switch {
 	case e.replaces() != nil:
 		why = e.replaces().replacementReason(e)
 	case m.standby() != nil && !e.Started():
 		why = m.standby().retirement
 	case d.background && (m.wantsReplica() || e.resident):
-		why = because(Prewarmed, "its load needs %d replicas", max(m.replicas.Least, m.residents))
+		why = event.Because(event.Prewarmed, "its load needs %d replicas", max(m.replicas.Least, m.residents))
 	case m.Pinned && m.outstandingRequests == 0:
-		why = because(Prewarmed, "it is pinned, or has minimum copies")
+		why = event.Because(event.Prewarmed, "it is pinned, or has minimum copies")
 	case d.background || m.outstandingRequests == 0:
-		why = because(Prewarmed, "there is room for it, and it had %.0f recent requests", m.Recent(s.now))
+		why = event.Because(event.Prewarmed, "there is room for it, and it had %.0f recent requests", m.Recent(s.now))
 	}
 	if p.isNew {
 		e.register()
@@ -425,7 +427,7 @@ func (s *Scheduler) admitToHost(added *engine) bool {
 	// unpinned engine to stop, the new one is admitted anyway, because its memory need is only an estimate.
 	var leastUsed *engine
 	for e := range h.engines {
-		if e.retired() || e.Desired() == Cold { // One is leaving already, so wait for its memory.
+		if e.retired() || e.Desired() == phase.Cold { // One is leaving already, so wait for its memory.
 			return false
 		}
 		if !e.model.Pinned && (leastUsed == nil || e.keepPriority(s.now) < leastUsed.keepPriority(s.now)) {
@@ -433,7 +435,7 @@ func (s *Scheduler) admitToHost(added *engine) bool {
 		}
 	}
 	if leastUsed != nil && leastUsed.Started() && s.dueOrSetTimer(leastUsed.Since().Add(typicalRequestTime)) {
-		leastUsed.retire(because(HostMemory, "a start needs %d MiB of host memory", added.startHostMiB()).inFavourOf(added.model))
+		leastUsed.retire(event.Because(event.HostMemory, "a start needs %d MiB of host memory", added.startHostMiB()).InFavourOf(added.model.Name))
 		if leastUsed.idle() {
 			s.stop(leastUsed, leastUsed.retirement)
 		}

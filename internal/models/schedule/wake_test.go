@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 	"github.com/gpupool/gpupool/internal/site/unittest"
 )
 
@@ -17,7 +18,7 @@ func TestColdStartAvoidsLeavingWorkersAndKeepsItsSlot(t *testing.T) {
 	w := playing(t, "a", "worker 1; worker 2")
 	chosen := func() *worker { return w.s.bestWakeup(w.demandOf("a")).engine.worker }
 	first := chosen()
-	first.leave(w.now, surplus, Reason{})
+	first.leave(w.now, surplus, event.Reason{})
 	unittest.Equal(t, "on a worker that is scaled down", chosen() == first, false)
 	w.s.models["a"].reserveSlot(first.allGPUs())
 	unittest.Equal(t, "where engines already gave way", chosen() == first, true)
@@ -38,7 +39,7 @@ func TestWhoseEngineAFineTuneMayTake(t *testing.T) {
 
 func TestPlansWaitForASleepUnderWay(t *testing.T) {
 	w := playing(t, "a sleeps gpu=60; b sleeps gpu=60", "worker 1 awake=a asleep=b")
-	w.step(SleepModel{Model: "a"})
+	w.step(event.SleepModel{Model: "a"})
 	for _, name := range []string{"a", "b"} {
 		if ready := w.s.wakeupFor(w.demandOf(name), w.s.engine(1, name), false).readyAt().Sub(w.now); ready <= time.Second {
 			t.Errorf("%s is ready in %s, which its wake alone takes", name, ready)

@@ -6,6 +6,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/layout"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 )
 
 // worker is a task that holds GPUs and runs engines (inference servers such as vLLM) on them. Interchangeable workers
@@ -14,14 +15,14 @@ import (
 // Its host memory is accounted at two levels. w.hostMemory is the ledger of the workers under one memory limit, such as
 // a pod's. w.hostMemory.machine is the ledger of all workers on the physical machine, whose name is w.Host.
 type worker struct {
-	WorkerUpdated    // its ID and capacity, as last reported
-	class            *class
-	hostMemory       *hostMemoryLedger
-	devices          []*device
-	engines          []*engine
-	inFlight         int                // requests on all its engines
-	reportsGPUMemory bool               // it can measure GPU memory, so a reported 0 means none rather than unknown
-	backoff          map[*model]backoff // by revision
+	event.WorkerUpdated // its ID and capacity, as last reported
+	class               *class
+	hostMemory          *hostMemoryLedger
+	devices             []*device
+	engines             []*engine
+	inFlight            int                // requests on all its engines
+	reportsGPUMemory    bool               // it can measure GPU memory, so a reported 0 means none rather than unknown
+	backoff             map[*model]backoff // by revision
 
 	joinedAt, firstServedAt, lastUsed work.Time
 	clocksAdvancedAt                  work.Time // see advanceBusySeconds
@@ -61,7 +62,7 @@ func (w *worker) engineOf(name string) *engine {
 func (w *worker) unusedEngineName(m *model) string {
 	name := m.Name
 	for n := 2; w.engineOf(name) != nil; n++ {
-		name = EngineName(m.Name, n)
+		name = event.EngineName(m.Name, n)
 	}
 	return name
 }
@@ -72,11 +73,11 @@ type workerSet struct {
 	byLoad  []*worker // see workersByLoad
 }
 
-func (s *workerSet) workerIndex(id WorkerID) (int, bool) {
-	return slices.BinarySearchFunc(s.workers, id, func(w *worker, id WorkerID) int { return cmp.Compare(w.ID, id) })
+func (s *workerSet) workerIndex(id event.WorkerID) (int, bool) {
+	return slices.BinarySearchFunc(s.workers, id, func(w *worker, id event.WorkerID) int { return cmp.Compare(w.ID, id) })
 }
 
-func (s *workerSet) worker(id WorkerID) *worker {
+func (s *workerSet) worker(id event.WorkerID) *worker {
 	if i, ok := s.workerIndex(id); ok {
 		return s.workers[i]
 	}
@@ -84,7 +85,7 @@ func (s *workerSet) worker(id WorkerID) *worker {
 }
 
 // setWorker adds a worker or updates its capacity.
-func (s *Scheduler) setWorker(ev WorkerUpdated) {
+func (s *Scheduler) setWorker(ev event.WorkerUpdated) {
 	i, known := s.workerIndex(ev.ID)
 	if !known {
 		// Share the ledger of a worker under the same memory limit. Otherwise open a new one, which shares only the
@@ -140,16 +141,16 @@ func (s *Scheduler) setWorker(ev WorkerUpdated) {
 	}
 }
 
-func (s *Scheduler) removeWorker(ev WorkerExited) {
+func (s *Scheduler) removeWorker(ev event.WorkerExited) {
 	w := s.worker(ev.Worker)
 	if w == nil {
 		return
 	}
 	isMissed := !ev.Dismissed && w.hasEngine(isLastReplicaInUse(s.now))
 	for _, e := range slices.Clone(w.engines) {
-		s.removeEngine(e, cmp.Or(e.retirement, w.exit.reason, because(Failed, "%s", cmp.Or(ev.Failure, "its worker ended"))))
+		s.removeEngine(e, cmp.Or(e.retirement, w.exit.reason, event.Because(event.Failed, "%s", cmp.Or(ev.Failure, "its worker ended"))))
 	}
-	w.leave(s.now, released, Reason{})
+	w.leave(s.now, released, event.Reason{})
 	w.class.pool.invalidatePlan()
 	s.workers = without(s.workers, w)
 	if s.nextRollout >= s.now { // Its GPUs may come back as room for a successor.
@@ -166,7 +167,7 @@ func (s *Scheduler) removeWorker(ev WorkerExited) {
 }
 
 // engine returns a worker's engine of that name, or nil.
-func (s *workerSet) engine(id WorkerID, name string) *engine {
+func (s *workerSet) engine(id event.WorkerID, name string) *engine {
 	if w := s.worker(id); w != nil {
 		return w.engineOf(name)
 	}

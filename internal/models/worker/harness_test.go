@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/models/engine"
-	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/phase"
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 )
 
@@ -140,7 +140,7 @@ func (h *harness) await(model string, wanted func(protocol.Status) bool) (s prot
 }
 
 // move makes e the only engine, and waits until it is in that state.
-func (h *harness) move(e protocol.Engine, state schedule.State) protocol.Status {
+func (h *harness) move(e protocol.Engine, state phase.State) protocol.Status {
 	h.t.Helper()
 	h.want(as(e, state))
 	return h.await(e.ReplicaName, at(state))
@@ -150,21 +150,21 @@ func (h *harness) move(e protocol.Engine, state schedule.State) protocol.Status 
 func (h *harness) withAdapters(e protocol.Engine, adapters ...engine.Adapter) protocol.Status {
 	h.t.Helper()
 	e.Adapters = adapters
-	h.want(as(e, schedule.Awake))
-	return h.await(e.ReplicaName, func(s protocol.Status) bool { return at(schedule.Awake)(s) && len(s.Adapters) == len(adapters) })
+	h.want(as(e, phase.Awake))
+	return h.await(e.ReplicaName, func(s protocol.Status) bool { return at(phase.Awake)(s) && len(s.Adapters) == len(adapters) })
 }
 
-func as(e protocol.Engine, state schedule.State) protocol.Engine {
+func as(e protocol.Engine, state phase.State) protocol.Engine {
 	e.State = state
 	return e
 }
 
-func at(state schedule.State) func(protocol.Status) bool {
+func at(state phase.State) func(protocol.Status) bool {
 	return func(s protocol.Status) bool { return s.State == state && s.ChangingTo == "" && s.Failure == "" }
 }
 
 func failed(s protocol.Status) bool {
-	return s.State == schedule.Cold && s.ChangingTo == "" && s.Failure != ""
+	return s.State == phase.Cold && s.ChangingTo == "" && s.Failure != ""
 }
 
 // request posts to an engine. The caller closes the body of the response.

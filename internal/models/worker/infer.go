@@ -5,7 +5,7 @@ import (
 	"slices"
 
 	"github.com/gpupool/gpupool/internal/models/cost"
-	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/phase"
 )
 
 // NVML does not always name an engine's processes. It may show the PIDs of another namespace or no memory by process,
@@ -17,7 +17,7 @@ const noiseMiB = 64
 
 // inferredKey selects an unnamed engine's memory in one state, on one device.
 type inferredKey struct {
-	state  schedule.State
+	state  phase.State
 	device string
 }
 
@@ -76,14 +76,14 @@ func divide(mib int64, device string, engines []*replica) {
 		mib -= had
 		if !known {
 			weights[r] = cost.AsleepOverheadMiB
-			if r.State == schedule.Awake {
+			if r.State == phase.Awake {
 				weights[r] = max(r.want.GPUMiB, weights[r])
 			}
 			total += weights[r]
 		}
 	}
 	if total == 0 && engines != nil {
-		lastAwake := slices.IndexFunc(engines, func(r *replica) bool { return r.State == schedule.Awake })
+		lastAwake := slices.IndexFunc(engines, func(r *replica) bool { return r.State == phase.Awake })
 		weights[engines[max(lastAwake, 0)]], total = 1, 1
 	}
 	for r, weight := range weights { // map order is irrelevant: the iterations are independent

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/models/engine"
-	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 )
 
@@ -23,7 +23,7 @@ func (p *process) tryInference(ctx context.Context, e protocol.Engine) (route st
 	for range probeAttempts {
 		var answer *engine.Answer
 		if fault = p.checkListener(); fault == nil {
-			answer, route, fault = p.kind.TryInference(ctx, p.client, e.Probe.Inference, schedule.ModelOf(e.ReplicaName))
+			answer, route, fault = p.kind.TryInference(ctx, p.client, e.Probe.Inference, event.ModelOf(e.ReplicaName))
 		}
 		if answer != nil {
 			p.probeTokens.Add(answer.Usage.PromptTokens)

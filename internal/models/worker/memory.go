@@ -10,7 +10,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/models/cost"
 	"github.com/gpupool/gpupool/internal/models/engine"
-	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/phase"
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 	"github.com/gpupool/gpupool/internal/site/proc"
 )
@@ -158,7 +158,7 @@ func (w *worker) measureInBackground() {
 
 // recordSplit notes how an awake engine has spread over its GPUs.
 func (r *replica) recordSplit(s sample) {
-	if r.State != schedule.Awake || !r.process.kind.SplitsLayers || len(s.devices) == 0 {
+	if r.State != phase.Awake || !r.process.kind.SplitsLayers || len(s.devices) == 0 {
 		return
 	}
 	if u := s.usage[r.process]; u.gpuMiB > 0 {

@@ -3,7 +3,7 @@ package worker
 import (
 	"time"
 
-	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/phase"
 )
 
 const (
@@ -28,7 +28,7 @@ type startWatch struct {
 // watchStart decides whether a start has stalled. An engine makes progress while it writes output, computes,
 // waits for a disk or takes more memory.
 func (r *replica) watchStart(u usage, now time.Time) {
-	if r.ready || r.ChangingTo != schedule.Awake {
+	if r.ready || r.ChangingTo != phase.Awake {
 		return
 	}
 	w, lines := &r.attempt.watch, r.process.output.lineCount()

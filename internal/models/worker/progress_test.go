@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/phase"
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 )
 
@@ -25,7 +25,7 @@ func TestStartStallsOnlyWithoutProgress(t *testing.T) {
 		"fills the GPU": {func(u *usage, _ io.Writer) { u.gpuMiB += 100 }, false},
 	} {
 		now := time.Now()
-		r := &replica{Status: protocol.Status{ChangingTo: schedule.Awake}, processState: processState{process: &process{output: &output{log: io.Discard}}}, attempt: attempt{resumedAt: now}}
+		r := &replica{Status: protocol.Status{ChangingTo: phase.Awake}, processState: processState{process: &process{output: &output{log: io.Discard}}}, attempt: attempt{resumedAt: now}}
 		var u usage
 		for range 20 {
 			now = now.Add(5 * time.Second)

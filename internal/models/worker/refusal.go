@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/models/engine"
-	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/phase"
 )
 
 // An engine may refuse to sleep with the requests that it has. That usually passes, so the worker tries again. If it
@@ -55,5 +55,5 @@ func (r *replica) refuseSleep(revision uint64, why error) {
 
 // refusesSleep reports whether the server's present request is one that the engine has refused.
 func (r *replica) refusesSleep() bool {
-	return r.refusedRevision != 0 && r.want.State == schedule.Asleep && r.want.StateRevision == r.refusedRevision
+	return r.refusedRevision != 0 && r.want.State == phase.Asleep && r.want.StateRevision == r.refusedRevision
 }

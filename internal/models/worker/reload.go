@@ -7,7 +7,8 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/phase"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 )
 
@@ -44,9 +45,9 @@ func (w *worker) takeOver(r, donor *replica) {
 	loadsAsleep := donor.process.hasFastLoader() && !w.o.FakeGPUs
 	prepare := func(context.Context) error { return nil }
 	switch {
-	case loadsAsleep && donor.State == schedule.Awake:
+	case loadsAsleep && donor.State == phase.Awake:
 		prepare = w.sleeper(donor, true /* toDisk */)
-	case !loadsAsleep && donor.State == schedule.Asleep:
+	case !loadsAsleep && donor.State == phase.Asleep:
 		prepare = w.waker(donor)
 	}
 
@@ -57,8 +58,8 @@ func (w *worker) takeOver(r, donor *replica) {
 	r.Port = donor.Port
 	r.KVMiB = donor.KVMiB
 	// The process requires the API key of its original model, even after several takeovers.
-	r.StartedAs = cmp.Or(donor.StartedAs, schedule.ModelOf(donor.ReplicaName))
-	donor.Status = protocol.Status{ReplicaName: donor.ReplicaName, State: schedule.Cold, StateRevision: donor.want.StateRevision}
+	r.StartedAs = cmp.Or(donor.StartedAs, event.ModelOf(donor.ReplicaName))
+	donor.Status = protocol.Status{ReplicaName: donor.ReplicaName, State: phase.Cold, StateRevision: donor.want.StateRevision}
 	donor.processState = processState{}
 
 	// Record the new model. r.want is the server's desired state; r.spec is what the process serves, so far the donor's
@@ -87,7 +88,7 @@ func (w *worker) takeOver(r, donor *replica) {
 	verify := r.verifier(answer)
 	r.checkedAt = time.Time{} // These weights have not been through a sleep.
 	w.begin(r, operation{
-		to: schedule.Awake, timeout: cmp.Or(r.want.StartTimeout, schedule.DefaultStartTimeout),
+		to: phase.Awake, timeout: cmp.Or(r.want.StartTimeout, event.DefaultStartTimeout),
 		do: func(ctx context.Context) error {
 			if err := prepare(ctx); err != nil {
 				return err

@@ -10,7 +10,6 @@ import (
 	"github.com/gpupool/gpupool/internal/models/cost"
 	"github.com/gpupool/gpupool/internal/models/engine"
 	"github.com/gpupool/gpupool/internal/models/phase"
-	"github.com/gpupool/gpupool/internal/models/schedule"
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 )
 
@@ -44,8 +43,8 @@ type processState struct {
 	frozen               bool // by SIGSTOP
 	checkpointed         bool // frozen, with its GPU memory moved to host memory
 	weightsMiB           int64
-	roundsUpPinnedMemory bool                     // see schedule.Abilities.RoundsUpPinnedMemory
-	gpuMiBByState        map[schedule.State]int64 // its GPU memory when it last left each state
+	roundsUpPinnedMemory bool                  // see event.Abilities.RoundsUpPinnedMemory
+	gpuMiBByState        map[phase.State]int64 // its GPU memory when it last left each state
 	missedChecks         int
 	stall                stallWatch
 
@@ -123,7 +122,7 @@ func (p *processState) servesLoRA(lora engine.LoRA) bool {
 
 // needsStart reports whether the replica needs an engine now.
 func (r *replica) needsStart() bool {
-	return r.process == nil && r.want.State == schedule.Awake && (r.failedRevision == 0 || r.want.StateRevision > r.failedRevision)
+	return r.process == nil && r.want.State == phase.Awake && (r.failedRevision == 0 || r.want.StateRevision > r.failedRevision)
 }
 
 // reconcile begins the change that brings a replica closer to its desired state.
@@ -140,19 +139,19 @@ func (w *worker) reconcile(r *replica) {
 		if r.needsStart() {
 			w.bringUp(r)
 		}
-	case want != schedule.Awake && w.hasPendingTakeover(r): // Keep the process for the replica that takes it over.
+	case want != phase.Awake && w.hasPendingTakeover(r): // Keep the process for the replica that takes it over.
 		return
 	case want == "" || !r.satisfies(r.want):
 		w.stop(r, nil)
 		return
-	case current == phase.Starting && want == schedule.Asleep && !r.ready: // A reload cannot be suspended.
+	case current == phase.Starting && want == phase.Asleep && !r.ready: // A reload cannot be suspended.
 		w.suspendStart(r)
 	case r.ChangingTo != "": // Let the change under way finish.
-	case current == phase.Suspended && want == schedule.Awake:
+	case current == phase.Suspended && want == phase.Awake:
 		w.resumeAndAwaitReady(r)
-	case current == phase.Sleeping && want == schedule.Awake:
+	case current == phase.Sleeping && want == phase.Awake:
 		w.wake(r)
-	case current == phase.Serving && want == schedule.Asleep && !r.refusesSleep():
+	case current == phase.Serving && want == phase.Asleep && !r.refusesSleep():
 		w.sleep(r)
 	case current == phase.Serving:
 		w.syncAdapters(r)
@@ -162,7 +161,7 @@ func (w *worker) reconcile(r *replica) {
 	}
 
 	// Acknowledge the server's request, unless the engine is still busy with an earlier one.
-	stopsInsteadOfSleeping := want == schedule.Asleep && r.ChangingTo == schedule.Cold
+	stopsInsteadOfSleeping := want == phase.Asleep && r.ChangingTo == phase.Cold
 	if r.ChangingTo == "" || r.ChangingTo == want || stopsInsteadOfSleeping {
 		r.StateRevision = r.want.StateRevision
 	}
@@ -170,7 +169,7 @@ func (w *worker) reconcile(r *replica) {
 
 // operation is a change of state that runs beside the worker's loop.
 type operation struct {
-	to              schedule.State
+	to              phase.State
 	skipMemoryCheck bool // a repeated sleep or wake, whose memory need not be measured again
 	remeasured      bool // see finish
 	timeout         time.Duration
@@ -251,7 +250,7 @@ func (w *worker) complete(r *replica, op operation, took time.Duration, u usage)
 		return
 	}
 	r.GPUMiB, r.HostMiB = u.gpuMiB, u.hostMiB
-	if op.to == schedule.Asleep && r.ready && !r.frozen && !r.process.named.Load() && w.o.Devices != nil {
+	if op.to == phase.Asleep && r.ready && !r.frozen && !r.process.named.Load() && w.o.Devices != nil {
 		r.GPUMiB = cost.AsleepOverheadMiB // Until it can be inferred: 0 would mean that it holds nothing.
 	}
 	op.done()
@@ -261,7 +260,7 @@ func (w *worker) complete(r *replica, op operation, took time.Duration, u usage)
 // canSkipMemoryCheck reports whether the engine has slept and woken before. Checkpoints are always measured, because
 // each takes host memory anew.
 func (r *replica) canSkipMemoryCheck() bool {
-	_, hasWoken := r.gpuMiBByState[schedule.Asleep] // The entry is written when the engine leaves that state.
+	_, hasWoken := r.gpuMiBByState[phase.Asleep] // The entry is written when the engine leaves that state.
 	return hasWoken && !r.checkpointed
 }
 

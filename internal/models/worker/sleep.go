@@ -8,7 +8,8 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/models/engine"
-	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/phase"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 	"github.com/gpupool/gpupool/internal/site/freeze"
 )
 
@@ -83,7 +84,7 @@ func (w *worker) sleeper(r *replica, toDisk bool) func(context.Context) error {
 func (w *worker) beginSleep(r *replica, freeGPU func(context.Context) error) {
 	adapterCalls, revision, mayRefuse := r.adapters.calls, r.want.StateRevision, r.mayRefuseSleep()
 	w.begin(r, operation{
-		to:              schedule.Asleep,
+		to:              phase.Asleep,
 		skipMemoryCheck: r.canSkipMemoryCheck(),
 		timeout:         switchTimeout,
 		do: func(ctx context.Context) error {
@@ -195,7 +196,7 @@ func (w *worker) wake(r *replica) {
 	wake, timeout := w.waker(r), switchTimeout
 	if r.sleptToDisk {
 		r.wakesSinceLoad, r.triedLoader = 0, r.want.TryLoader
-		wake, timeout = w.diskWaker(r, ""), cmp.Or(r.want.StartTimeout, schedule.DefaultStartTimeout)
+		wake, timeout = w.diskWaker(r, ""), cmp.Or(r.want.StartTimeout, event.DefaultStartTimeout)
 	}
 	if r.pause.trial != nil {
 		r.pause.trial.Mark()
@@ -208,7 +209,7 @@ func (w *worker) wake(r *replica) {
 		verify = r.verifier(r.answer)
 	}
 	w.begin(r, operation{
-		to:              schedule.Awake,
+		to:              phase.Awake,
 		skipMemoryCheck: r.canSkipMemoryCheck(),
 		timeout:         timeout,
 		do:              wake,

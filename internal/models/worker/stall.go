@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/phase"
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 	"github.com/gpupool/gpupool/internal/site/proc"
 )
@@ -80,7 +80,7 @@ func (w *worker) checkProgress(r *replica) {
 		a := p.sampleActivity(max(sampleTimeout, time.Second))
 		a.waitSinceOutput = waitSinceOutput
 		w.runInLoop(func() {
-			stillValid := r.process == p && r.generation == generation && r.State == schedule.Awake &&
+			stillValid := r.process == p && r.generation == generation && r.State == phase.Awake &&
 				waitSinceOutput <= r.stall.probedAt && // No output has reset the watch.
 				waitSinceOutput > r.stall.last.waitSinceOutput // No later probe has finished first.
 			if stillValid && r.stall.observe(a, r.want.StallTimeout) {

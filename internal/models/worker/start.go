@@ -8,7 +8,8 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/models/engine"
-	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/phase"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 )
 
@@ -26,15 +27,15 @@ func (w *worker) bringUp(r *replica) {
 	}
 	donor := w.replicas[r.want.ReloadFrom]
 	switch {
-	case donor == nil || donor.process == nil || donor.want.State == schedule.Awake: // No process is available.
+	case donor == nil || donor.process == nil || donor.want.State == phase.Awake: // No process is available.
 		w.start(r)
 	case donor.ChangingTo == "" && canTakeOver(r.want, donor):
 		w.takeOver(r, donor)
 	default:
 		// The donor is changing state or is incompatible, and holds the memory that r needs. Wait for a later
 		// reconcile, and stop the donor if it is incompatible.
-		r.ChangingTo = schedule.Awake
-		if donor.ChangingTo != schedule.Cold && !canTakeOver(r.want, donor) {
+		r.ChangingTo = phase.Awake
+		if donor.ChangingTo != phase.Cold && !canTakeOver(r.want, donor) {
 			w.stop(donor, nil)
 		}
 	}
@@ -45,14 +46,14 @@ func (w *worker) bringUp(r *replica) {
 func (w *worker) start(r *replica) {
 	r.attempt.requestedAt = cmp.Or(r.attempt.requestedAt, time.Now())
 	if w.hasUnsettledNeighbour(r) && w.profilesMemory(r.want) && time.Since(r.attempt.requestedAt) < releaseTimeout {
-		r.ChangingTo, r.attempt.memoryWaitSince = schedule.Awake, time.Time{}
+		r.ChangingTo, r.attempt.memoryWaitSince = phase.Awake, time.Time{}
 		return
 	}
 	r.attempt.memoryWaitSince = cmp.Or(r.attempt.memoryWaitSince, time.Now())
 	// The memory sample is stale if it predates both the last unmeasured sleep or wake and the request for this start.
 	sampleIsStale := w.lastSample.began.Before(w.lastUnmeasuredSwitchAt) && w.lastSample.began.Before(r.attempt.memoryWaitSince)
 	if sampleIsStale {
-		r.ChangingTo = schedule.Awake // Measure first: sizing needs the free memory, which a sleep or wake has changed.
+		r.ChangingTo = phase.Awake // Measure first: sizing needs the free memory, which a sleep or wake has changed.
 		w.measureInBackground()
 		return
 	}
@@ -83,7 +84,7 @@ func (w *worker) start(r *replica) {
 
 	p.client.NoLogprobs = w.historyOf(e).noLogprobs
 	e.Weights = "" // In r.spec, Weights is set only after a reload.
-	r.processState = processState{process: p, spec: e, gpuMiBByState: map[schedule.State]int64{}, inferredMiB: map[inferredKey]int64{}}
+	r.processState = processState{process: p, spec: e, gpuMiBByState: map[phase.State]int64{}, inferredMiB: map[inferredKey]int64{}}
 	r.files = &weightFiles{spec: e}
 	r.Port = p.port
 	r.KVMiB = e.KVMiB
@@ -96,7 +97,7 @@ func (w *worker) start(r *replica) {
 	// The server must know which API key the engine expects. That is normally the model's own key. But if the engine
 	// was meant to take over another model's process and had to be started instead, it was given that model's key.
 	// StartedAs then names that model.
-	model := schedule.ModelOf(e.ReplicaName)
+	model := event.ModelOf(e.ReplicaName)
 	if owner := w.keyOwners[e.APIKey]; owner != "" && owner != model {
 		r.StartedAs = owner
 	} else {
@@ -109,7 +110,7 @@ func (w *worker) start(r *replica) {
 		<-p.exited
 		w.runInLoop(func() {
 			for _, owner := range w.replicas { // map order is irrelevant: one owns it
-				if owner.process == p && owner.ChangingTo != schedule.Cold {
+				if owner.process == p && owner.ChangingTo != phase.Cold {
 					w.handleFailure(owner, p.exitError())
 				}
 			}
@@ -135,7 +136,7 @@ func (w *worker) profilesMemory(e protocol.Engine) bool {
 func (w *worker) hasUnsettledNeighbour(r *replica) bool {
 	all := w.lastSample.devices
 	return slices.ContainsFunc(w.sortedReplicas(), func(x *replica) bool {
-		starting := !x.ready && x.want.State == schedule.Awake && x.ChangingTo != schedule.Cold
+		starting := !x.ready && x.want.State == phase.Awake && x.ChangingTo != phase.Cold
 		settled := x.ChangingTo == "" && x.State == x.want.State
 		if x.process == nil || starting || settled {
 			return false
@@ -160,7 +161,7 @@ func (w *worker) resumeAndAwaitReady(r *replica) {
 	var probed protocol.ProbeResult
 	needsAnswer := w.maySleep(e)
 	w.begin(r, operation{
-		to: schedule.Awake, timeout: cmp.Or(e.StartTimeout, schedule.DefaultStartTimeout) - r.attempt.elapsedBeforeSuspend,
+		to: phase.Awake, timeout: cmp.Or(e.StartTimeout, event.DefaultStartTimeout) - r.attempt.elapsedBeforeSuspend,
 		do: func(ctx context.Context) (err error) {
 			if p.kind.SleepToDisk != nil { // The second check finds files that the engine downloaded, or that changed meanwhile.
 				_ = files.check()

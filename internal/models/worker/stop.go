@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/models/engine"
-	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/phase"
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 	"github.com/gpupool/gpupool/internal/site/proc"
 )
@@ -33,7 +33,7 @@ func (w *worker) stop(r *replica, cause error) {
 	r.pause.abandon()
 	var after sample
 	w.begin(r, operation{
-		to: schedule.Cold, timeout: switchTimeout,
+		to: phase.Cold, timeout: switchTimeout,
 		do: func(ctx context.Context) error {
 			p.rememberPIDs(append(p.pids(), p.containerPIDs()...)...)
 			p.stop(ready) // an engine that is starting has no requests to finish
@@ -45,7 +45,7 @@ func (w *worker) stop(r *replica, cause error) {
 		},
 		done: func() {
 			spec := r.spec
-			r.Status = protocol.Status{ReplicaName: r.ReplicaName, State: schedule.Cold, StateRevision: r.StateRevision, Took: r.Took}
+			r.Status = protocol.Status{ReplicaName: r.ReplicaName, State: phase.Cold, StateRevision: r.StateRevision, Took: r.Took}
 			r.processState = processState{}
 			if changes == w.stateChangeCount { // The next start is planned from this report, so it needs the present capacity.
 				w.updateCapacity(after)
@@ -102,7 +102,7 @@ func (w *worker) stillHolds(r *replica, d Device) bool {
 		if x == r || x.process == nil || x.process.named.Load() || !isOn(d, w.lastSample.devices, x.spec.Placement) {
 			continue
 		}
-		if x.ChangingTo == schedule.Awake {
+		if x.ChangingTo == phase.Awake {
 			unexplainedMiB -= cmp.Or(x.want.GPUMiB, d.TotalMiB)
 		} else {
 			unexplainedMiB -= x.GPUMiB

@@ -7,7 +7,7 @@ import (
 	"math"
 	"time"
 
-	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/phase"
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 )
 
@@ -28,7 +28,7 @@ type usageWatch struct {
 }
 
 func (r *replica) reportsUsage() bool {
-	return r.State == schedule.Awake && r.ChangingTo == "" && r.process.kind.Usage != nil
+	return r.State == phase.Awake && r.ChangingTo == "" && r.process.kind.Usage != nil
 }
 
 func (r *replica) isLoadChanging() bool { return r.reportsUsage() && r.load.unchanged < idlePolls }

@@ -4,14 +4,14 @@ import (
 	"testing"
 
 	"github.com/gpupool/gpupool/internal/models/engine"
-	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/phase"
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 )
 
 func TestUsageIsWrittenWhenItChanges(t *testing.T) {
 	t.Parallel()
 	h := newHarness(t, Options{})
-	s := h.move(mock("vllm", "m"), schedule.Awake)
+	s := h.move(mock("vllm", "m"), phase.Awake)
 	h.awaitLog("GET /metrics", 2)
 	h.poke(s, "/begin")
 	h.awaitLog(`{"usage":"m","kv":0.25,`, 1)

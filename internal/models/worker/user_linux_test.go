@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"github.com/gpupool/gpupool/internal/core/work"
-	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/phase"
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 	"github.com/gpupool/gpupool/internal/site/people"
@@ -15,7 +15,7 @@ import (
 
 // shellEngine runs a script and exits, so that the script's last line ends Status.Why.
 func shellEngine(model, script string) protocol.Engine {
-	return protocol.Engine{ReplicaName: model, Kind: "command", APIKey: "k", State: schedule.Awake, Command: []string{"/bin/sh", "-c", script}}
+	return protocol.Engine{ReplicaName: model, Kind: "command", APIKey: "k", State: phase.Awake, Command: []string{"/bin/sh", "-c", script}}
 }
 
 func (h *harness) wantFailure(model, why string) {

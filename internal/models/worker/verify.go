@@ -9,7 +9,8 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/models/engine"
-	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/phase"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 )
 
@@ -58,7 +59,7 @@ func (w *worker) historyOf(e protocol.Engine) *history {
 	if w.histories == nil {
 		w.histories = map[string]*history{}
 	}
-	key := schedule.ModelOf(e.ReplicaName) + e.Launch + commandKey(e)
+	key := event.ModelOf(e.ReplicaName) + e.Launch + commandKey(e)
 	w.histories[key] = cmp.Or(w.histories[key], &history{})
 	return w.histories[key]
 }
@@ -139,7 +140,7 @@ func (w *worker) blameSleep(r *replica, err error) {
 	isOOM, _ := engine.OutOfMemory(err.Error() + output.failureLines().outOfMemory)
 	isOOM = isOOM && (!r.sleptToDisk || w.isCrowded()) // A reload may need more memory than its engine has, every time.
 	excused := !r.ready || isOOM || errors.Is(err, errFilesChanged) || strings.Contains(err.Error()+output.summary(), "Memory usage increased")
-	afterReload := r.sleptToDisk && r.ChangingTo != schedule.Asleep
+	afterReload := r.sleptToDisk && r.ChangingTo != phase.Asleep
 	if r.pause.trial != nil && !excused && !errors.Is(err, errMismatch) {
 		w.blamePause(r, output.explain(err))
 	}

@@ -26,7 +26,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/phase"
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 )
 
@@ -201,7 +201,7 @@ func (w *worker) step() {
 	for _, e := range w.want.Engines {
 		switch {
 		case w.want.Exit: // No engine is wanted, so reconcile stops them all.
-		case e.State == schedule.Cold: // It starts next, so read its files into the page cache.
+		case e.State == phase.Cold: // It starts next, so read its files into the page cache.
 			if cold[e.ReplicaName] = w.readAhead[e.ReplicaName]; cold[e.ReplicaName] == nil {
 				ctx, cancel := context.WithCancel(context.Background())
 				cold[e.ReplicaName] = cancel
@@ -210,7 +210,7 @@ func (w *worker) step() {
 		default:
 			wanted[e.ReplicaName] = e
 			if w.replicas[e.ReplicaName] == nil {
-				w.replicas[e.ReplicaName] = &replica{Status: protocol.Status{ReplicaName: e.ReplicaName, State: schedule.Cold}}
+				w.replicas[e.ReplicaName] = &replica{Status: protocol.Status{ReplicaName: e.ReplicaName, State: phase.Cold}}
 			}
 		}
 	}
@@ -256,7 +256,7 @@ func (w *worker) noEngineChanging() bool {
 // checkHealth probes the engines that are awake, and stops those that keep failing.
 func (w *worker) checkHealth() {
 	for _, r := range w.replicas { // map order is irrelevant: each is probed alone
-		if r.State != schedule.Awake || r.ChangingTo != "" {
+		if r.State != phase.Awake || r.ChangingTo != "" {
 			continue
 		}
 		if w.canRestOnDisk(r) {

@@ -16,19 +16,19 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/models/engine"
-	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/phase"
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 	"github.com/gpupool/gpupool/internal/site/proc"
 	"github.com/gpupool/gpupool/internal/site/program"
 )
 
-const awake, asleep, cold = schedule.Awake, schedule.Asleep, schedule.Cold
+const awake, asleep, cold = phase.Awake, phase.Asleep, phase.Cold
 
 // TestSlowStart: a start blocks no other change, and can be suspended and resumed in the same process.
 func TestSlowStart(t *testing.T) {
 	h, ready := newHarness(t, Options{}), filepath.Join(t.TempDir(), "ready")
 	slow, fast := mock("vllm", "a-slow", "MOCK_FAULT=ready after "+ready), mock("vllm", "b-fast")
-	for _, state := range []schedule.State{awake, asleep, awake} {
+	for _, state := range []phase.State{awake, asleep, awake} {
 		h.want(as(slow, awake), as(fast, state))
 		h.await("b-fast", at(state))
 	}
@@ -196,7 +196,7 @@ func TestSlowAdapter(t *testing.T) {
 func TestReload(t *testing.T) {
 	for _, c := range []struct {
 		name, env string
-		from      schedule.State
+		from      phase.State
 		starts    int
 	}{
 		{"awake", "X=", awake, 1},

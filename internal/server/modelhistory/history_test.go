@@ -14,12 +14,14 @@ import (
 
 	"github.com/gpupool/gpupool/internal/models/endpoint"
 	"github.com/gpupool/gpupool/internal/models/openai"
+	"github.com/gpupool/gpupool/internal/models/phase"
 	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
-func report(h *History, model string, state, changes schedule.State) {
+func report(h *History, model string, state, changes phase.State) {
 	h.Observe(endpoint.Task{ID: runner.ID{Task: 7}, Devices: []string{"x", "y"}},
 		[]protocol.Status{{ReplicaName: model, State: state, ChangingTo: changes, Placement: protocol.Placement{FirstDevice: 1, DeviceCount: 1}}})
 }
@@ -27,7 +29,7 @@ func report(h *History, model string, state, changes schedule.State) {
 func TestLatencyBreakdown(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := New(nil, nil)
-		pass := func(seconds int, state, changes schedule.State) {
+		pass := func(seconds int, state, changes phase.State) {
 			report(h, "m", state, changes)
 			time.Sleep(time.Duration(seconds) * time.Second)
 		}
@@ -40,17 +42,17 @@ func TestLatencyBreakdown(t *testing.T) {
 			}
 		}
 		cold := openai.Usage{Tenant: "cold", Began: time.Now(), Worker: 7, Engine: "m"}
-		pass(1, schedule.Cold, "")
-		pass(60, schedule.Cold, schedule.Awake)
+		pass(1, phase.Cold, "")
+		pass(60, phase.Cold, phase.Awake)
 		want(openai.Usage{Tenant: "impatient", Began: cold.Began, Disconnected: true}, "1 60 0 0 61")
 		cold.Sent = time.Now()
-		pass(5, schedule.Awake, "")
-		pass(1, schedule.Awake, schedule.Asleep)
+		pass(5, phase.Awake, "")
+		pass(1, phase.Awake, phase.Asleep)
 		warm := openai.Usage{Tenant: "warm", Began: time.Now(), Worker: 7, Engine: "m"}
-		pass(3, schedule.Asleep, "")
-		pass(2, schedule.Asleep, schedule.Awake)
+		pass(3, phase.Asleep, "")
+		pass(2, phase.Asleep, phase.Awake)
 		warm.Sent = time.Now()
-		pass(4, schedule.Awake, "")
+		pass(4, phase.Awake, "")
 		want(cold, "1 60 0 6 76")
 		want(warm, "3 0 2 0 9")
 
@@ -123,8 +125,8 @@ func swapping(t testing.TB, dir string) (*History, func()) {
 	const model = "Qwen/Qwen3-8B"
 	h := New(log, nil)
 	for range maxSpans {
-		report(h, model, schedule.Asleep, "")
-		report(h, model, schedule.Awake, "")
+		report(h, model, phase.Asleep, "")
+		report(h, model, phase.Awake, "")
 	}
 	return h, func() {
 		h.Add(openai.Caller{Key: "0123456789abcdef", KeyName: "support-bot"}, openai.Usage{Model: model, Tenant: "research", PromptTokens: 1234, OutputTokens: 345,
@@ -193,7 +195,7 @@ func TestOutageSavesNothing(t *testing.T) {
 	want("after an answer", 4)
 	h.Add(openai.Caller{}, openai.Usage{Error: "unavailable"}, "m")
 	want("after a refusal", 1)
-	report(h, "m", schedule.Awake, "")
+	report(h, "m", phase.Awake, "")
 	want("after a start", 4)
 	size.Starved = true
 	want("while requests wait", 1)
@@ -204,7 +206,7 @@ func TestBaselinesCountTheReplicasThatTheLoadNeeds(t *testing.T) {
 	h := New(nil, func() Reading { return Reading{Held: 8, Sizes: map[string]Size{"m": size}} })
 	h.Add(openai.Caller{}, openai.Usage{}, "m")
 	for replica := range 4 {
-		report(h, schedule.EngineName("m", replica), schedule.Awake, "")
+		report(h, event.EngineName("m", replica), phase.Awake, "")
 	}
 	for _, want := range []float64{6, 2} {
 		if g := h.Sample(); g.Static != want || g.Dedicated != want {

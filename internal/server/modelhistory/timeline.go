@@ -9,7 +9,7 @@ import (
 	"github.com/gpupool/gpupool/internal/models/endpoint"
 	"github.com/gpupool/gpupool/internal/models/openai"
 	"github.com/gpupool/gpupool/internal/models/phase"
-	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 )
 
@@ -57,7 +57,7 @@ func stateOf(s protocol.Status) string {
 	case phase.Starting, phase.Waking, phase.Serving:
 		return p.String()
 	}
-	return string(schedule.Asleep)
+	return string(phase.Asleep)
 }
 
 // Observe records the states of a worker's engines. It is the endpoint.Options.OnReport callback.
@@ -78,7 +78,7 @@ func (h *History) Observe(worker endpoint.Task, engines []protocol.Status) {
 	// Open a span for each running engine that has none.
 	for _, e := range engines {
 		s := &span{
-			apitype.ModelSpan{Model: schedule.ModelOf(e.ReplicaName), State: stateOf(e), From: now},
+			apitype.ModelSpan{Model: event.ModelOf(e.ReplicaName), State: stateOf(e), From: now},
 			engineID{worker.ID.Task, e.ReplicaName},
 		}
 		if s.State == "" || h.openSpans[s.engine] != nil {

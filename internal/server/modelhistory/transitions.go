@@ -6,7 +6,7 @@ import (
 
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/models/phase"
-	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 )
 
 // A model retains maxTransitions. Only maxSwaps of them are sleeps and wakes, which would soon push out a restart.
@@ -19,15 +19,15 @@ type transition struct {
 
 // Explain records a transition, and adds its reason to the timeline. It reports whether the transition is part of a start
 // or a stop.
-func (h *History) Explain(t schedule.Transition) (_ apitype.ModelTransition, notable bool) {
+func (h *History) Explain(t event.Transition) (_ apitype.ModelTransition, notable bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	model, id := schedule.ModelOf(t.EngineName), engineID{uint64(t.Worker), t.EngineName}
+	model, id := event.ModelOf(t.EngineName), engineID{uint64(t.Worker), t.EngineName}
 	x := apitype.ModelTransition{
 		At: time.Now(), Phase: t.Phase.String(), Reason: t.Code, Task: id.worker, Detail: t.Detail, ForModel: t.ForModel, ForTask: uint64(t.ForTask),
 	}
 	why := x.Why()
-	if t.Code == schedule.Failed { // An engine's error may quote a prompt, and viewers see the timeline.
+	if t.Code == event.Failed { // An engine's error may quote a prompt, and viewers see the timeline.
 		why = t.Code
 	}
 	before := h.phases[id].phase

@@ -8,7 +8,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/models/endpoint"
 	"github.com/gpupool/gpupool/internal/models/phase"
-	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 	"github.com/gpupool/gpupool/internal/site/unittest"
 )
@@ -17,15 +17,15 @@ func TestSwapsDoNotHideAStart(t *testing.T) {
 	h := New(nil, nil)
 	enter := func(phases ...phase.Phase) (logged int) {
 		for _, p := range phases {
-			why := schedule.Reason{Code: schedule.GPUMemory, Detail: "1 MiB", ForModel: "private"}
-			if _, notable := h.Explain(schedule.Transition{EngineName: "m", Phase: p, Reason: why}); notable {
+			why := event.Reason{Code: event.GPUMemory, Detail: "1 MiB", ForModel: "private"}
+			if _, notable := h.Explain(event.Transition{EngineName: "m", Phase: p, Reason: why}); notable {
 				logged++
 			}
 		}
 		return logged
 	}
 	unittest.Equal(t, "lines for a start", enter(phase.Starting, phase.Serving), 2)
-	h.Observe(endpoint.Task{}, []protocol.Status{{ReplicaName: "m", State: schedule.Awake}})
+	h.Observe(endpoint.Task{}, []protocol.Status{{ReplicaName: "m", State: phase.Awake}})
 	for range 50 {
 		unittest.Equal(t, "lines for a swap", enter(phase.FallingAsleep, phase.Sleeping, phase.Waking, phase.Serving), 0)
 	}

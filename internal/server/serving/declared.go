@@ -10,8 +10,8 @@ import (
 
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/models/catalog"
+	"github.com/gpupool/gpupool/internal/models/phase"
 	"github.com/gpupool/gpupool/internal/models/revision"
-	"github.com/gpupool/gpupool/internal/models/schedule"
 	"github.com/gpupool/gpupool/internal/site"
 )
 
@@ -71,7 +71,7 @@ func (s *Serving) declared() site.DeclaredModels {
 // addDeclared lists a stored model, unless its latest revision works.
 func (s *Serving) addDeclared(out *site.DeclaredModels, def *catalog.Model, m apitype.Model) {
 	latest := def.History.Latest()
-	isCold := m.State == string(schedule.Cold)
+	isCold := m.State == string(phase.Cold)
 	isStarting, failure := s.preparer.outcome(def)
 	isStarting = isStarting || m.Loading || m.Waiting > 0
 	failure = cmp.Or(failure, latest.Failure)
@@ -80,7 +80,7 @@ func (s *Serving) addDeclared(out *site.DeclaredModels, def *catalog.Model, m ap
 		isStarting = isStarting || m.Revision.State == "rolling_out"
 	}
 	for _, replica := range m.Copies {
-		isStarting = isStarting || replica.Changes == string(schedule.Awake)
+		isStarting = isStarting || replica.Changes == string(phase.Awake)
 		if isCold {
 			failure = cmp.Or(failure, replica.Why)
 		}

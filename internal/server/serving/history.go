@@ -8,7 +8,7 @@ import (
 	"github.com/gpupool/gpupool/internal/models/catalog"
 	"github.com/gpupool/gpupool/internal/models/cost"
 	"github.com/gpupool/gpupool/internal/models/openai"
-	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 	"github.com/gpupool/gpupool/internal/server/modelhistory"
 )
 
@@ -66,14 +66,14 @@ func (s *Serving) Activity(period time.Duration, tenant string) apitype.ModelAct
 }
 
 // recordTransition records and counts an engine's transition. Starts, stops and failures are logged too.
-func (s *Serving) recordTransition(t schedule.Transition) {
-	model := schedule.ModelOf(t.EngineName)
+func (s *Serving) recordTransition(t event.Transition) {
+	model := event.ModelOf(t.EngineName)
 	x, notable := s.History.Explain(t)
 	if s.CountTransition != nil {
 		s.CountTransition(model, x)
 	}
 	log := s.Log.Info
-	if t.Code == schedule.Failed {
+	if t.Code == event.Failed {
 		log = s.Log.Warn
 	}
 	if notable {

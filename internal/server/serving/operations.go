@@ -12,7 +12,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/catalog"
 	"github.com/gpupool/gpupool/internal/models/endpoint"
-	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 	"github.com/gpupool/gpupool/internal/models/worker/client"
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
@@ -159,7 +159,7 @@ func (s *Serving) scanLog(ctx context.Context, id runner.ID, o runner.LogOptions
 		// or "\tN", for both of which ModelOf returns "". For the model "chat", this rejects "chat-large: text".
 		rest, hasPrefix := bytes.CutPrefix(line, []byte(model)) // The name itself may contain a colon.
 		suffix, text, ok := bytes.Cut(rest, []byte(": "))
-		if hasPrefix && ok && schedule.ModelOf(string(suffix)) == "" {
+		if hasPrefix && ok && event.ModelOf(string(suffix)) == "" {
 			handle(text)
 		}
 	})

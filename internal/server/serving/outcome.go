@@ -10,17 +10,17 @@ import (
 	"github.com/gpupool/gpupool/internal/models/catalog"
 	"github.com/gpupool/gpupool/internal/models/engine"
 	"github.com/gpupool/gpupool/internal/models/revision"
-	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 )
 
 // outcomes queues what engines have shown of their revisions, because the endpoint cannot wait for the journal.
 type outcomes struct {
 	storing sync.Mutex // keeps them in order
 	mu      sync.Mutex
-	queue   []schedule.RevisionTried
+	queue   []event.RevisionTried
 }
 
-func (s *Serving) queueOutcome(t schedule.RevisionTried) {
+func (s *Serving) queueOutcome(t event.RevisionTried) {
 	s.outcomes.mu.Lock()
 	defer s.outcomes.mu.Unlock()
 	if s.outcomes.queue = append(s.outcomes.queue, t); len(s.outcomes.queue) == 1 {
@@ -43,7 +43,7 @@ func (s *Serving) storeOutcomes() {
 }
 
 // storeTried stores an outcome with the revision that is served, unless it is of another launch.
-func (s *Serving) storeTried(t schedule.RevisionTried) {
+func (s *Serving) storeTried(t event.RevisionTried) {
 	defer s.noteHosts(t.Model)
 	models := s.resolver.propose(nil, s.store.all()).models
 	m := models[t.Model]

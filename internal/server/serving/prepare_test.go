@@ -16,7 +16,7 @@ import (
 	"github.com/gpupool/gpupool/internal/models/inspect"
 	"github.com/gpupool/gpupool/internal/models/modelfile/modelfiletest"
 	"github.com/gpupool/gpupool/internal/models/prepare"
-	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 	"github.com/gpupool/gpupool/internal/site"
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
@@ -69,7 +69,7 @@ func TestPreparation(t *testing.T) {
 			s.preparer.syncPreparations(t.Context(), &wg)
 			wg.Wait()
 		}
-		s.storeTried(schedule.RevisionTried{Model: "m", Launch: served().Launch})
+		s.storeTried(event.RevisionTried{Model: "m", Launch: served().Launch})
 		return served()
 	}
 	set := func(field string, spec apitype.ModelSpec) *resolvedModel {

@@ -14,12 +14,12 @@ import (
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/models/catalog"
 	"github.com/gpupool/gpupool/internal/models/modelfile/modelfiletest"
-	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 	"github.com/gpupool/gpupool/internal/site/unittest"
 )
 
 func (s *Serving) tried(failure string) {
-	s.storeTried(schedule.RevisionTried{Model: "m", Launch: s.described("m").Launch, Failure: failure})
+	s.storeTried(event.RevisionTried{Model: "m", Launch: s.described("m").Launch, Failure: failure})
 }
 
 func TestFailedRevisionIsShownUntilReplaced(t *testing.T) {
@@ -30,7 +30,7 @@ func TestFailedRevisionIsShownUntilReplaced(t *testing.T) {
 	worked, bad := s.described("m").Launch, good
 	bad.Command, bad.Tenants = append(slices.Clone(good.Command), "--typo"), []string{"team"}
 	must(t, s.Put(t.Context(), bad, nil))
-	s.storeTried(schedule.RevisionTried{Model: "m", Launch: worked}) // A late report of the old revision proves nothing.
+	s.storeTried(event.RevisionTried{Model: "m", Launch: worked}) // A late report of the old revision proves nothing.
 	unittest.Equal(t, "fallback", s.described("m").Previous.Launch, worked)
 	s.tried("unknown flag")
 	s.tried("")

@@ -16,7 +16,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/catalog"
 	"github.com/gpupool/gpupool/internal/models/modelfile/modelfiletest"
-	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
 	"github.com/gpupool/gpupool/internal/site"
 	"github.com/gpupool/gpupool/internal/site/unittest"
 )
@@ -166,7 +166,7 @@ func (d settingsDriver) observe(s *Serving) string {
 		m.metadataRead.wait(d.t.Context())
 	}
 	m = s.described("m")
-	s.storeTried(schedule.RevisionTried{Model: "m", Launch: cmp.Or(m.AdapterID, m.Launch)})
+	s.storeTried(event.RevisionTried{Model: "m", Launch: cmp.Or(m.AdapterID, m.Launch)})
 	s.syncEndpoint()
 	all := s.Models("", true)
 	listed := all[slices.IndexFunc(all, func(m apitype.Model) bool { return m.ID == "m" })]

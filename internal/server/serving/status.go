@@ -7,7 +7,7 @@ import (
 
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/models/catalog"
-	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/phase"
 )
 
 // Models lists the models that a tenant may use, sorted by name. An empty tenant selects all models.
@@ -22,7 +22,7 @@ func (s *Serving) Models(tenant string, includeSpec bool) []apitype.Model {
 			continue
 		}
 		m := statuses[def.Name] // Zero on a follower, which runs no engines.
-		m.State = cmp.Or(m.State, string(schedule.Cold))
+		m.State = cmp.Or(m.State, string(phase.Cold))
 		m.Copies = append([]apitype.ModelCopy{}, m.Copies...) // its replicas; never null in JSON
 		m.Loading = m.Loading || pending[def.Name]
 		m.ID = def.Name
@@ -45,7 +45,7 @@ func (s *Serving) Models(tenant string, includeSpec bool) []apitype.Model {
 		m.Usage = s.usage.forModel(def.Name, tenant)
 		if served := s.endpoint.Catalogue().Find(def.Name, ""); served != nil {
 			m.Kind, m.ContextLength = served.ListedKind, served.ListedContext
-			if m.State == string(schedule.Cold) {
+			if m.State == string(phase.Cold) {
 				m.Reason = cmp.Or(m.Reason, s.whyNoNode(served))
 			}
 		}
@@ -94,7 +94,7 @@ func (s *Serving) AwakeByWorker() map[uint64][]string {
 	out := map[uint64][]string{}
 	for _, name := range slices.Sorted(maps.Keys(statuses)) {
 		for _, replica := range statuses[name].Copies {
-			if replica.State == string(schedule.Awake) {
+			if replica.State == string(phase.Awake) {
 				out[replica.Task] = append(out[replica.Task], name)
 			}
 		}

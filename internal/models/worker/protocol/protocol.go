@@ -22,7 +22,6 @@ import (
 
 	"github.com/gpupool/gpupool/internal/models/engine"
 	"github.com/gpupool/gpupool/internal/models/phase"
-	"github.com/gpupool/gpupool/internal/models/schedule"
 	"github.com/gpupool/gpupool/internal/site/people"
 )
 
@@ -56,7 +55,7 @@ type DesiredState struct {
 
 // Engine is the desired state of one replica of a model.
 type Engine struct {
-	ReplicaName string   `json:"model"`   // see schedule.ModelOf
+	ReplicaName string   `json:"model"`   // see event.ModelOf
 	Kind        string   `json:"kind"`    // see package engine
 	Command     []string `json:"command"` // it must listen on 127.0.0.1:$PORT
 	Env         []string `json:"env,omitempty"`
@@ -72,7 +71,7 @@ type Engine struct {
 	// State is where the engine should be. Asleep for an engine that is still starting suspends the
 	// start (Status.StartSuspended), and Awake resumes it. An engine that is told to sleep and cannot is
 	// stopped, which is not a failure. Only Awake starts an engine.
-	State schedule.State `json:"state"`
+	State phase.State `json:"state"`
 
 	// GPUMiB is the memory on each device that is reserved for the engine while it is awake, and KVMiB
 	// the part of it for the KV cache (0 leaves that to the engine). They size the engine when it
@@ -98,7 +97,7 @@ type Engine struct {
 	ReloadFrom string `json:"from,omitempty"`
 	Weights    string `json:"weights,omitempty"`
 
-	StartTimeout time.Duration `json:"start,omitempty"` // excludes suspensions; 0 is schedule.DefaultStartTimeout
+	StartTimeout time.Duration `json:"start,omitempty"` // excludes suspensions; 0 is event.DefaultStartTimeout
 
 	// WaitSinceOutput is how long requests have waited for the engine since its last output. It grows in steps, and at
 	// each step the worker looks for other signs of progress. StallTimeout is how long the engine may show none; 0 is
@@ -242,13 +241,13 @@ func ParseReport(line []byte) (r Report, ok bool) {
 
 // Status is the observed state of one engine.
 type Status struct {
-	ReplicaName   string         `json:"model"`
-	State         schedule.State `json:"state"`            // during a change, the state that it left
-	ChangingTo    schedule.State `json:"changes,omitzero"` // "" if no change is under way
-	StateRevision uint64         `json:"asked,omitempty"`  // the Engine.StateRevision that the worker last acted on
-	Failure       string         `json:"why,omitempty"`    // why it failed; "" if it did not
-	Port          int            `json:"port,omitempty"`   // in the task's own network
-	Took          time.Duration  `json:"took,omitempty"`   // duration of its last change
+	ReplicaName   string        `json:"model"`
+	State         phase.State   `json:"state"`            // during a change, the state that it left
+	ChangingTo    phase.State   `json:"changes,omitzero"` // "" if no change is under way
+	StateRevision uint64        `json:"asked,omitempty"`  // the Engine.StateRevision that the worker last acted on
+	Failure       string        `json:"why,omitempty"`    // why it failed; "" if it did not
+	Port          int           `json:"port,omitempty"`   // in the task's own network
+	Took          time.Duration `json:"took,omitempty"`   // duration of its last change
 
 	// Measured in the present state, and again from time to time; 0 means unknown.
 	GPUMiB  int64 `json:"gpu_mib,omitempty"` // on the device where it holds most

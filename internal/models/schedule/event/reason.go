@@ -1,4 +1,4 @@
-package schedule
+package event
 
 import (
 	"fmt"
@@ -34,11 +34,13 @@ const (
 	Failed     = "failed"
 )
 
-func because(code, format string, args ...any) Reason {
+// Because returns a reason with a formatted detail.
+func Because(code, format string, args ...any) Reason {
 	return Reason{Code: code, Detail: fmt.Sprintf(format, args...)}
 }
 
-func (r Reason) inFavourOf(m *model) Reason {
-	r.ForModel = m.Name
+// InFavourOf returns the reason with the model that gained.
+func (r Reason) InFavourOf(model string) Reason {
+	r.ForModel = model
 	return r
 }

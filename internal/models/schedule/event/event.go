@@ -1,12 +1,11 @@
-package schedule
+// Package event has the model scheduler's inputs and outputs: events, commands and the reasons for them. They are plain
+// values that cost nothing to import, so workers and the gateway use them without depending on any policy.
+package event
 
 import (
-	"strconv"
-	"strings"
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/work"
-	"github.com/gpupool/gpupool/internal/models/cost"
 	"github.com/gpupool/gpupool/internal/models/phase"
 )
 
@@ -15,97 +14,6 @@ type WorkerID = work.TaskID
 
 // RequestID numbers requests in order of arrival.
 type RequestID uint64
-
-// ModelOf returns the model for an engine name. An engine is named after its model, and further engines of that model
-// on one worker get a suffix from EngineName.
-func ModelOf(engine string) string {
-	model, _, _ := strings.Cut(engine, "\t")
-	return model
-}
-
-// EngineName names a further engine of a model. The separator is a tab, because model names may contain any character
-// except control characters.
-func EngineName(model string, n int) string { return model + "\t" + strconv.Itoa(n) }
-
-// State is the state of an engine.
-type State = phase.State
-
-// The states of an engine.
-const (
-	Cold   = phase.Cold
-	Asleep = phase.Asleep
-	Awake  = phase.Awake
-)
-
-// Class describes workers that are interchangeable: the same GPUs and image.
-type Class struct {
-	Name  string
-	Pool  string
-	Milli int // GPUs of one worker, in thousandths
-
-	Request work.Request // with which a worker is submitted
-}
-
-// Model is what the scheduler knows of a model.
-type Model struct {
-	Name  string
-	Class Class
-
-	// FallbackClasses names the other classes whose workers can run the model. It is the same for all models of a
-	// class. A model that needs whole GPUs uses fallback workers with more GPUs at any time. Other fallback workers are
-	// used only while the pool has no GPU for its own class.
-	FallbackClasses []string
-
-	// Launch identifies the revision: all that is fixed when an engine starts. Engines of another revision serve until
-	// a successor has taken over.
-	Launch string
-	// OnTrial says that the revision has never answered, and that the caller returns to an earlier one if it fails. Its
-	// failure therefore refuses no request.
-	OnTrial bool
-
-	// Family is equal for models that one engine can serve by reloading weights; "" means none.
-	Family string
-	// FilesOn lists the hosts whose own disks have its files; nil means that all hosts have them.
-	FilesOn []string
-	// Hosts lists the hosts that may have a worker of its class; nil means any. See LacksHost.
-	Hosts []string
-
-	Memory cost.Model
-	Times  cost.Times // estimates, used until the model's own have been measured
-
-	Parallel    int  // maximum requests in flight on one engine; 0 means no limit
-	MaxReplicas int  // maximum engines awake at a time; 0 means 1
-	MinReplicas int  // how many of them are Pinned; 0 means all that its load starts
-	Pinned      bool // always awake
-
-	ParallelFromEngine bool // Parallel is the engine's own limit, so requests queued behind it do not time out
-
-	TTFT time.Duration // SLO for the first token; default 10 s
-	ITL  time.Duration // SLO for each further token; default 100 ms
-
-	TTL          time.Duration // its engines stop after this long without requests; 0 means never
-	StartTimeout time.Duration // how long an engine may take to start; 0 means DefaultStartTimeout
-	QueueTimeout time.Duration // how long a request may wait, even for a start; 0 means Config.QueueTimeout
-
-	PastRequests int64 // requests in earlier runs of the server, which order prewarming
-
-	// RunByDaemon says that a daemon runs its engines, as with docker run, so a start cannot be suspended.
-	RunByDaemon bool
-	// OnePerHost says that two of its engines would clash on a host, as containers of one name do.
-	OnePerHost bool
-	// Unloads names the models that must leave the GPUs of a host before it starts or wakes there.
-	Unloads []string
-}
-
-// Abilities is what a running engine was found to be able to do.
-type Abilities struct {
-	CanSleep           bool // it can free its GPU memory without exiting
-	CanSleepMidRequest bool // it can sleep with requests in flight
-	CanRestOnDisk      bool // it can sleep without a copy in host memory, and read its weights again to wake
-	CanReloadWeights   bool // it can load the weights of another model of its family
-
-	RoundsUpPinnedMemory bool // PyTorch rounds up its pinned buffers, so sleeping takes up to twice its weights in host memory
-}
 
 // Event is an input of the scheduler.
 type Event interface{ event() }
@@ -173,6 +81,12 @@ type (
 		Reason Reason
 	}
 
+	// WorkersReclaimed changes which spare workers queued tasks wait for.
+	WorkersReclaimed struct {
+		Wanted []ReclaimedWorker
+		Kept   []WorkerID // no longer wanted
+	}
+
 	// UnloadModel asks for a model's engines to be stopped once their requests have finished.
 	UnloadModel struct{ Model string }
 
@@ -188,6 +102,12 @@ type (
 		Blocked bool
 	}
 
+	// ClassStarved says whether other tasks hold the GPUs for a class's next worker, and until when.
+	ClassStarved struct {
+		Class string
+		Jobs  work.JobsInTheWay
+	}
+
 	// ClassFailed says that a class has no worker, and cannot get one although there may be GPUs.
 	ClassFailed struct{ Class, Failure string }
 
@@ -195,8 +115,8 @@ type (
 	EngineObserved struct {
 		Worker     WorkerID
 		EngineName string
-		State      State
-		ChangingTo State         // set only in WorkerUpdated.Engines
+		State      phase.State
+		ChangingTo phase.State   // set only in WorkerUpdated.Engines
 		Launch     string        // "" is the current revision
 		Took       time.Duration // duration of the change that led here; for a start, of all its parts
 
@@ -276,6 +196,15 @@ type (
 		KVCacheUsage   float64 // share of its KV cache that running requests hold, 0 to 1
 		QueuedInEngine int     // requests that it has queued
 	}
+	// InferenceEnded says whether an engine answered a client's request or a probe. Requests that it refused as invalid,
+	// or whose clients left, are not reported.
+	InferenceEnded struct {
+		Worker     WorkerID
+		EngineName string
+		Failure    string // "" if it answered
+		IsProbe    bool
+	}
+
 	// RequestFinished ends a request: it was answered, it failed, or its client left.
 	RequestFinished struct{ Request RequestID }
 
@@ -283,92 +212,36 @@ type (
 	Tick struct{}
 )
 
-func (ModelsChanged) event()   {}
-func (WorkerUpdated) event()   {}
-func (WorkerPreempted) event() {}
-func (WorkerExited) event()    {}
-func (DrainWorker) event()     {}
-func (UnloadModel) event()     {}
-func (SleepModel) event()      {}
-func (ClassFailed) event()     {}
-func (ClassBlocked) event()    {}
-func (EngineObserved) event()  {}
-func (RequestArrived) event()  {}
-func (TokensGenerated) event() {}
-func (StartStalled) event()    {}
-func (EngineUsage) event()     {}
-func (RequestFinished) event() {}
-func (Tick) event()            {}
+// ReclaimedWorker is a spare worker whose GPUs a queued task gets.
+type ReclaimedWorker struct {
+	Worker WorkerID
+	Reason Reason
+	By     work.Time // when it would be preempted; 0 means never
+}
 
-// Command is an output of the scheduler.
-type Command interface{ command() }
+// InheritedRequest is one that an engine still answers for an earlier leader. It keeps the engine busy like any other,
+// until a RequestFinished. Nothing else is known of it, so it enters no estimate.
+type InheritedRequest struct {
+	Request    RequestID
+	EngineName string
+}
 
-// The commands.
-type (
-	// SetEngineState sets the desired state of an engine. Awake is only asked for once its memory is free.
-	SetEngineState struct {
-		Worker     WorkerID
-		EngineName string
-		State      State
-		GPUMiB     int64  // its awake footprint on each device; 0 means that it has the GPU to itself
-		KVMiB      int64  // the KV cache to start it with; 0 leaves that to the engine
-		Busy       bool   // it has requests in flight
-		ToDisk     bool   // it sleeps without a copy of its weights, and frees an earlier one; it is never Busy then
-		ReloadFrom string // another engine, whose process it reuses by loading its own weights there
-
-		FirstDevice, DeviceCount int   // index of its first GPU on the worker, and its number of GPUs
-		OffloadMiB               int64 // host memory to start it with for a prefix cache that outlives sleeps, for all its GPUs together
-	}
-	// Transition says that an engine has entered a phase. It asks for nothing.
-	Transition struct {
-		Worker     WorkerID
-		EngineName string
-		Phase      phase.Phase
-		Reason
-	}
-	// RevisionTried says that an engine of a model's current revision has answered, or why none can.
-	RevisionTried struct {
-		Model, Launch, Failure string
-		Unproven               bool // the engine has only started
-	}
-	// Prefetch says that a model starts or wakes from disk next on a worker, so its files may be read ahead.
-	Prefetch struct {
-		Worker WorkerID
-		Model  string
-	}
-	// DispatchRequest dispatches a request to a worker on which its model is awake.
-	DispatchRequest struct {
-		Request RequestID
-		Worker  WorkerID
-		Engine  string
-	}
-	// SetBuffering says whether the gateway should buffer a stream's tokens, because its engine may be paused.
-	SetBuffering struct {
-		Request RequestID
-		Enabled bool
-	}
-	// RejectRequest fails a queued request. The client may try again after RetryAfter.
-	RejectRequest struct {
-		Request    RequestID
-		Reason     work.Reason
-		RetryAfter time.Duration
-	}
-	// SetDesiredWorkers sets the number of workers that a class should have. The pool grants what it can.
-	SetDesiredWorkers struct {
-		Class   string
-		Workers int
-		Spare   int // further ones, which are worth having only on GPUs that no task wants
-	}
-	// ReleaseWorker ends a worker and returns its GPUs to the pool.
-	ReleaseWorker struct{ Worker WorkerID }
-)
-
-func (SetEngineState) command()    {}
-func (Transition) command()        {}
-func (RevisionTried) command()     {}
-func (Prefetch) command()          {}
-func (DispatchRequest) command()   {}
-func (SetBuffering) command()      {}
-func (RejectRequest) command()     {}
-func (SetDesiredWorkers) command() {}
-func (ReleaseWorker) command()     {}
+func (ModelsChanged) event()    {}
+func (WorkerUpdated) event()    {}
+func (WorkerPreempted) event()  {}
+func (WorkerExited) event()     {}
+func (DrainWorker) event()      {}
+func (UnloadModel) event()      {}
+func (SleepModel) event()       {}
+func (ClassFailed) event()      {}
+func (ClassBlocked) event()     {}
+func (EngineObserved) event()   {}
+func (RequestArrived) event()   {}
+func (TokensGenerated) event()  {}
+func (StartStalled) event()     {}
+func (EngineUsage) event()      {}
+func (RequestFinished) event()  {}
+func (WorkersReclaimed) event() {}
+func (ClassStarved) event()     {}
+func (InferenceEnded) event()   {}
+func (Tick) event()             {}
