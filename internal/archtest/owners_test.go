@@ -47,10 +47,10 @@ func checkOwners(t *tree) (found []violation) {
 
 // scheduleOwners gives the file that may assign each of the model scheduler's fields on which many policies act.
 var scheduleOwners = map[string]string{
-	"stale":        "target.go",
-	"reservedSlot": "model.go",
-	"draining":     "engine.go",
-	"awakeMiB":     "footprint.go",
+	"stale":        "plan_target.go",
+	"reservedSlot": "state_model.go",
+	"draining":     "state_engine.go",
+	"awakeMiB":     "state_footprint.go",
 }
 
 // checkScheduleOwners does for those fields what checkOwners does for the engine. The model scheduler's policies are

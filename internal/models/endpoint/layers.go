@@ -74,7 +74,7 @@ func (l *workerLink) addSplit(ev *event.EngineObserved, s protocol.Status) {
 		return
 	}
 	if usable := l.usableByDevice(); s.DeviceMiB != nil && s.FirstDevice+len(s.DeviceMiB) <= len(usable) {
-		ev.GPUMiB = 1 // schedule/layers.go explains the unit.
+		ev.GPUMiB = 1 // schedule/place_unlike_gpus.go explains the unit.
 		for i, mib := range s.DeviceMiB {
 			ev.GPUMiB = max(ev.GPUMiB, mib*slices.Min(usable)/usable[s.FirstDevice+i])
 		}

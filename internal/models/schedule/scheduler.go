@@ -7,7 +7,7 @@
 //
 // Like core/engine, the package is pure: Step takes an event and returns commands, with no clock, goroutine,
 // I/O or randomness, so the server and the simulator run the same code. A cycle costs time in proportion
-// to the engines and to the models that have requests; shortlist.go bounds the rest.
+// to the engines and to the models that have requests; place_shortlist.go bounds the rest.
 package schedule
 
 import (
@@ -49,7 +49,7 @@ type Scheduler struct {
 	pendingStarts       []*engine      // background starts for which room is being made
 	waitingModels       []waitingModel // scratch space
 
-	// See shortlist.go.
+	// See place_shortlist.go.
 	lastCycle        work.Time
 	scoredSlots      int  // for cold starts, in this cycle
 	resizesDue       bool // the last background round has yet to run restartInPlace

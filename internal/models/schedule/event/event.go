@@ -168,7 +168,7 @@ type (
 		IsLoadCommand bool
 
 		Unstreamed bool // its client waits for the whole response, so it is never shed
-		Backlog    bool // it is part of a batch; see backlog.go
+		Backlog    bool // it is part of a batch; see request_backlog.go
 		// CannotPause says that its engine would abort it in a pause, so it finishes before that engine sleeps.
 		CannotPause bool
 		// NeedsCurrent keeps it from engines of earlier revisions.

@@ -9,7 +9,7 @@ import (
 	"github.com/gpupool/gpupool/internal/models/schedule/event"
 )
 
-// TestClusterServesEveryModel runs beyond the limits of shortlist.go, where cycles are postponed and cold models take turns.
+// TestClusterServesEveryModel runs beyond the limits of place_shortlist.go, where cycles are postponed and cold models take turns.
 func TestClusterServesEveryModel(t *testing.T) {
 	const workers, models = 3 * maxCandidateSlots, 150
 	w := newWorld(Config{Autoscaled: true})
