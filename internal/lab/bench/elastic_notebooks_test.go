@@ -3,6 +3,7 @@ package bench
 import (
 	"testing"
 
+	"github.com/gpupool/gpupool/internal/lab/sim"
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 )
 
@@ -27,6 +28,25 @@ func TestNotebooksAreServedFirst(t *testing.T) {
 	// Total work cannot exceed the pool's capacity.
 	if all := float64(pooled.GPUs) * w.end.Hours(); pooled.WorkHours+w.notebooks.RequestTime().Hours() > all {
 		t.Errorf("%g GPU hours of work on %g", pooled.WorkHours+w.notebooks.RequestTime().Hours(), all)
+	}
+}
+
+func TestPreemptionAloneParksNoNotebook(t *testing.T) {
+	o := ElasticOptions{Users: 2, Seed: 1}
+	w, err := o.newMixedWorkload(trainingGPURatio)
+	if err != nil {
+		t.Fatal(err)
+	}
+	run := func(w *mixedWorkload) *sim.Outcome {
+		x, err := w.run(t.Context(), w.notebookGPUs+w.trainingGPUs, 0 /* trainingGPUs */)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return x
+	}
+	plain, parking := run(w.withoutParking()), run(w)
+	if plain.Moves > 0 || plain.Preemptions == 0 || parking.Moves == 0 {
+		t.Errorf("without parking: %d moves and %d preemptions; with it: %d moves", plain.Moves, plain.Preemptions, parking.Moves)
 	}
 }
 

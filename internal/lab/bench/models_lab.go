@@ -9,7 +9,7 @@ import (
 
 const labNote = "lab: for four weeks, six users submit bursts of jobs from Microsoft's Philly trace (CC BY 4.0) at 65 % load. Assumed: " +
 	"no job needs more than half of the server, half of the bursts checkpoint, and one 8B model has 20 chats of five turns each workday. " +
-	"The split gives it one GPU. Good requests and delays are means of eight seeds"
+	"The split reserves a whole H100 for that model, which jobs never get. Good requests and delays are means of eight seeds"
 
 // ModelsJobs compares one pool for jobs and models with a split by hand.
 type ModelsJobs struct {
@@ -31,7 +31,9 @@ func (o *ModelsOptions) labRunner(gpus int) modelsRunner {
 			x.JobDelayS += delay.Seconds() / seeds
 			x.SplitJobDelayS += splitDelay.Seconds() / seeds
 		}
-		x.ModelsGoodput, x.Failed, x.Saving = good, x.Refused, 0
+		x.ModelsGoodput = good
+		x.Failed = x.Refused
+		x.Saving = 0 // The pool and the split have the same GPUs.
 		return []ModelsScenario{x}, []string{labNote}, nil
 	}}
 }
