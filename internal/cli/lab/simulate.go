@@ -127,7 +127,7 @@ nothing acknowledged was lost or done twice. Once the faults stop, all work must
 may leak.
 
 The same seeds give the same output. A failure is shrunk to a minimal sequence of steps, which
---keep saves. No server is needed. See docs/numbers.md.
+--keep saves. No server is needed. See internal/lab/bench/README.md.
 
 Not simulated: real drivers, processes, disks and networks, and several servers at once.`,
 		Example: `  gpupool lab storm --seeds 10000

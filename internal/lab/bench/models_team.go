@@ -13,7 +13,7 @@ import (
 const (
 	teamNote = "team: fixed GPUs and default flags (team-replicas has --copies 4), for 90 minutes from a cold start, " +
 		"of which the last 60 count. office: two days of assumed chat on one server, from the first request; " +
-		"office-forty-fast assumes reloads at 6 GB/s, and office-even-480 is one-server-even with 480 GiB. " +
+		"office-forty-fast assumes reloads at 6 GB/s, and office-even-480 is one-server-stock-even with 480 GiB. " +
 		"Those that end in fast-disk have a disk of 6 GB/s, and in fast-loader their models of one GPU also reload at that rate. " +
 		"cluster: pods that cannot measure GPU memory, from minute 30 (market) or 15 (production). " +
 		"autoscaled and daily: the Helm chart's default policy, under which unneeded GPUs go back; slow nodes take five minutes to join. " +
@@ -21,6 +21,7 @@ const (
 		"Lengths are drawn from the quantiles of public traces, and agents are synthetic. " +
 		"Step times are extrapolated from H800 profiles. " +
 		"The baselines know the load, have the replicas that it needs, and use spare host memory as a prefix cache. " +
+		"Those that swap use vLLM's level 2 sleep where RAM is short, and the scenario's loader, but cannot pause an answer. " +
 		"Those that choose their GPUs take the fewest for 95 % good requests, 90 % for each kind of model, and no failure. " +
 		"All start warm, except the autoscaler for each model, which follows KubeAI's rule. " +
 		"The worst kind is the models of one size and a similar load with the lowest share of good requests. " +

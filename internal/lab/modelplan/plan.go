@@ -187,8 +187,7 @@ func (p *planner) compare(ctx context.Context) {
 	sized, alone := baselines.SizedTraffic(), baselines.Dedicated()
 	for i, m := range sized.Models {
 		if sized.Base[i] == i {
-			memory := &t.Models[i].Memory // with its loader, which the baselines lack
-			p.asleepMiB += (memory.ProcessMiB() + memory.WeightsMiB) * int64(m.MaxReplicas)
+			p.asleepMiB += (m.Memory.ProcessMiB() + m.Memory.WeightsMiB) * int64(m.MaxReplicas)
 		}
 	}
 	p.record(dedicated, alone.PeakGPUs, alone)

@@ -9,7 +9,7 @@ import (
 // Baselines are what a competent user would do without gpupool. That user knows the load, and gives each alternative the
 // fewest GPUs on which it reaches a goal and fails no request. All pay gpupool's costs, on the same simulated engines.
 //
-// A model's --copies is only an upper limit to them: see SizedTraffic.
+// A model's --copies is only an upper limit to them: see SizedTraffic. README.md says which features they have.
 type Baselines struct {
 	traffic    *Traffic // with the replicas that the load needs
 	costs      ClusterConfig
@@ -29,10 +29,6 @@ func NewBaselines(t *Traffic, c ClusterConfig, o Objectives) *Baselines {
 	o.AttainmentGoal, o.GoodputGoal = 0, cmp.Or(o.GoodputGoal, GoodputGoal)
 	b := &Baselines{traffic: new(*t), costs: c, objectives: o, alone: make([]*aloneModel, len(t.Models))}
 	b.traffic.Models = slices.Clone(t.Models)
-	for i := range b.traffic.Models { // No baseline rests on disk, so a fast loader would only cost it memory.
-		m := &b.traffic.Models[i].Memory
-		m.LoaderGPUMiB, m.LoaderHostMiB = 0, 0
-	}
 	for i, part := range b.traffic.partition(len(t.Models), func(base int) int { return base }) {
 		if len(part.Models) > 0 {
 			b.alone[i] = &aloneModel{traffic: part, model: &part.Models[part.base(0)]}
@@ -89,7 +85,7 @@ func (o Objectives) inFull() Objectives {
 	return o
 }
 
-// SizedTraffic returns the traffic with default loaders, and with each MaxReplicas lowered to what the load needs.
+// SizedTraffic returns the traffic with each MaxReplicas lowered to what the load needs.
 func (b *Baselines) SizedTraffic() *Traffic { return b.traffic }
 
 // WithAmpleReplicas returns the traffic for a baseline on a given number of GPUs. More replicas cost it nothing there,

@@ -89,22 +89,57 @@ func TestServerCountsDedicatedAsTheBenchmarksDo(t *testing.T) {
 	}
 }
 
-func TestFastLoaderCostsNoBaselineAnything(t *testing.T) {
-	t.Parallel()
-	results := func(loaderMiB int64) (all []string) {
-		traffic, c, err := h100(8, 128, Group{6, "8b", "conv", 0.02, 1}).Generate(1, 30*time.Minute)
-		if err != nil {
-			t.Fatal(err)
-		}
-		for i := range traffic.Models {
-			traffic.Models[i].Memory.LoaderGPUMiB, traffic.Models[i].Memory.LoaderHostMiB = loaderMiB, loaderMiB
-		}
-		o := Objectives{TTFT: teamObjectives.TTFT, ITL: teamObjectives.ITL}
-		for _, s := range []Score{NewBaselines(traffic, c, o).SplitByHand(), LRU(WithAmpleReplicas(traffic, c, o), 1, c, o)} {
-			all = append(all, newResult("six", 1, "baseline", s.PeakGPUs, s).String())
-		}
-		unittest.Equal(t, "the loader of gpupool's own run", traffic.Models[0].Memory.LoaderHostMiB, loaderMiB)
-		return all
+// sixQuietModels is more than one GPU can keep awake.
+func sixQuietModels(t *testing.T, hostGiB, loaderMiB int64) (*Traffic, ClusterConfig, Objectives) {
+	t.Helper()
+	traffic, c, err := h100(8, hostGiB, Group{6, "8b", "conv", 0.02, 1}).Generate(1, 30*time.Minute)
+	if err != nil {
+		t.Fatal(err)
 	}
-	unittest.Equal(t, "the baselines with a fast loader", results(8<<10), results(0))
+	for i := range traffic.Models {
+		traffic.Models[i].Memory.LoaderGPUMiB, traffic.Models[i].Memory.LoaderHostMiB = loaderMiB, loaderMiB
+	}
+	return traffic, c, Objectives{TTFT: teamObjectives.TTFT, ITL: teamObjectives.ITL}
+}
+
+func TestLRUSleepsAtLevel2WhereRAMIsShort(t *testing.T) {
+	t.Parallel()
+	for _, x := range []struct {
+		name                    string
+		hostGiB                 int64
+		canRestOnDisk, restarts bool
+	}{
+		{"all weights fit", 128, false, false},
+		{"two models' weights fit", 64, true, false},
+		{"the engine has no level 2", 64, false, true},
+		{"not even the processes fit", 20, true, true},
+	} {
+		traffic, c, o := sixQuietModels(t, x.hostGiB, 0)
+		for i := range traffic.Models {
+			traffic.Models[i].Memory.CanRestOnDisk = x.canRestOnDisk
+		}
+		s := LRU(traffic, 1, c, o)
+		unittest.Equal(t, x.name+": restarts, and moments out of memory", []any{s.StartsPerHour > 0, s.Overcommits}, []any{x.restarts, 0})
+	}
+}
+
+func TestFastLoaderSavesTheSplitAGPU(t *testing.T) {
+	t.Parallel()
+	gpus := func(loaderMiB int64) int {
+		traffic, c, o := sixQuietModels(t, 64, loaderMiB)
+		c.DiskPerGiB = 100 * time.Millisecond
+		return NewBaselines(traffic, c, o).SplitByHand().PeakGPUs
+	}
+	unittest.Equal(t, "GPUs with the default loader, and with a fast one", []int{gpus(0), gpus(128)}, []int{2, 1})
+}
+
+func TestFastLoaderCostsStaticPackingNothing(t *testing.T) {
+	t.Parallel()
+	packed := func(loaderMiB int64) string {
+		traffic, c, o := sixQuietModels(t, 64, loaderMiB)
+		s := NewBaselines(traffic, c, o).StaticPacking()
+		unittest.Equal(t, "the loader of gpupool's own run", traffic.Models[0].Memory.LoaderHostMiB, loaderMiB)
+		return newResult("six", 1, staticPacking, s.PeakGPUs, s).String()
+	}
+	unittest.Equal(t, "static packing with a fast loader", packed(8<<10), packed(0))
 }

@@ -6,32 +6,51 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/gpupool/gpupool/internal/site/unittest"
 )
 
-// TestDocsAgreeWithScoreboard checks each table row that names a scenario in backquotes, by the headings of its columns.
-// In the README, every row of a table of results must name one, and each of its figures must have a known heading.
+// The pages that publish the recordings, from the top of the repository.
+const (
+	readmePage  = "README.md"
+	resultsPage = "docs/numbers.md"
+	methodPage  = "internal/lab/serving/README.md"
+)
+
+func readPage(t *testing.T, page string) string {
+	t.Helper()
+	text, err := os.ReadFile("../../../" + page)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return string(text)
+}
+
+func readBothRecordings(t *testing.T) recording {
+	t.Helper()
+	all := readRecording(t, scoreboardFile)
+	all.results = append(all.results, readRecording(t, baselinesFile).results...)
+	return all
+}
+
+// TestDocsAgreeWithScoreboard checks every cell of each table of scenarios, by the heading of its column. The README may
+// have no other table of results.
 func TestDocsAgreeWithScoreboard(t *testing.T) {
 	t.Parallel()
-	all, published := readRecording(t, scoreboardFile), map[string]bool{}
-	all.results = append(all.results, readRecording(t, baselinesFile).results...)
-	for _, file := range []string{"docs/numbers.md", "README.md"} {
-		text, err := os.ReadFile("../../../" + file)
-		if err != nil {
-			t.Fatal(err)
-		}
-		for table := range strings.SplitSeq(string(text), "\n\n") {
-			lines := strings.Split(strings.TrimSpace(table), "\n")
-			headings := tableCells(lines[0])
-			strict := file == "README.md" && len(headings) > 1 && headings[0] != "page"
-			for _, line := range lines[min(2, len(lines)):] {
-				_, name, _ := strings.Cut(line, "| `")
-				name, _, _ = strings.Cut(name, "`")
-				if _, worst := all.extremes(name, gpupool); worst.name != "" {
-					published[name] = true
-					all.checkCells(t, name, headings, tableCells(line), strict)
-				} else if strict {
-					t.Errorf("%s: this row names no scenario of the scoreboard: %s", file, line)
+	all := readBothRecordings(t)
+	published := map[string]bool{}
+	for _, page := range []string{readmePage, resultsPage, methodPage} {
+		for _, r := range tableRows(readPage(t, page)) {
+			name := strings.Trim(r.cells[0], "`")
+			if _, worst := all.extremes(name, gpupool); worst.name != "" {
+				published[name] = true
+				for i, heading := range r.headings {
+					if why := all.objectionToCell(name, heading, r.cells[i]); why != "" {
+						t.Errorf("%s:%d: column %d (%s) of %s %s", page, r.line, i+1, heading, name, why)
+					}
 				}
+			} else if r.headings[0] == "scenario" || page == readmePage && r.headings[0] != "page" {
+				t.Errorf("%s:%d: %s is no scenario of the scoreboard", page, r.line, name)
 			}
 		}
 	}
@@ -45,16 +64,10 @@ func TestDocsAgreeWithScoreboard(t *testing.T) {
 // TestReadmeSavingAgreesWithScoreboard checks the saving and its cost under the README's picture.
 func TestReadmeSavingAgreesWithScoreboard(t *testing.T) {
 	t.Parallel()
-	all := readRecording(t, scoreboardFile)
-	all.results = append(all.results, readRecording(t, baselinesFile).results...)
-	text, err := os.ReadFile("../../../README.md")
-	if err != nil {
-		t.Fatal(err)
-	}
-	figures := all.figures("one-server-stock-even")
+	figures := readBothRecordings(t).figures("one-server-stock-even")
 	want := fmt.Sprintf("**%s H100s instead of the %s** that keep them all loaded, but the median answer takes %s.",
-		figures["GPUs"][0], figures["static packing"][0], figures["median answer"][0])
-	if !strings.Contains(strings.ReplaceAll(string(text), "\n", " "), want) {
+		figures["GPUs with gpupool"][0], figures["static packing"][0], figures["median answer"][0])
+	if !strings.Contains(strings.ReplaceAll(readPage(t, readmePage), "\n", " "), want) {
 		t.Errorf("README.md does not say: %s", want)
 	}
 }
@@ -62,26 +75,73 @@ func TestReadmeSavingAgreesWithScoreboard(t *testing.T) {
 // TestMainResultsAgreeWithScoreboard checks the savings in the first table of docs/numbers.md.
 func TestMainResultsAgreeWithScoreboard(t *testing.T) {
 	t.Parallel()
-	ours, baselines := readRecording(t, scoreboardFile), readRecording(t, baselinesFile)
-	text, err := os.ReadFile("../../../docs/numbers.md")
-	if err != nil {
-		t.Fatal(err)
-	}
+	all := readBothRecordings(t)
+	rows := tableRows(readPage(t, resultsPage))
 	for link, name := range map[string]string{
 		"(#forty-models-on-one-server)": "one-server-stock-even", "(#ordinary-servers)": "office-forty",
-		"(#clusters)": "cluster-market", "(#gpus-held-without-a-limit)": "autoscaled-steady",
+		"(#clusters)": "cluster-market", "(#rented-gpus)": "autoscaled-steady",
 	} {
-		_, r := ours.extremes(name, gpupool)
-		_, split := baselines.extremes(name, splitByHand)
-		want := fmt.Sprintf("| %.0f %% fewer GPUs", 100*(1-r.held/split.held))
-		if r.held > split.held {
-			want = fmt.Sprintf("| %.0f %% **more** GPUs", 100*(r.held/split.held-1))
+		_, ours := all.extremes(name, gpupool)
+		_, split := all.extremes(name, splitByHand)
+		if !ours.reachesGoal() || !split.reachesGoal() {
+			t.Errorf("%s: a saving needs two results that reach the goal, got\n%s\n%s", name, ours, split)
 		}
-		_, rest, _ := strings.Cut(string(text), link)
-		if line, _, _ := strings.Cut(rest, "\n"); !strings.Contains(line, want) {
-			t.Errorf("%s: the recordings give %q, and the table has %q", name, want, line)
+		want := "the same number of GPUs"
+		if ours.held < split.held {
+			want = fmt.Sprintf("%.0f %% fewer GPUs", 100*(1-ours.held/split.held))
+		} else if ours.held > split.held {
+			want = fmt.Sprintf("%.0f %% **more** GPUs", 100*(ours.held/split.held-1))
+		}
+		i := slices.IndexFunc(rows, func(r tableRow) bool { return strings.Contains(r.cells[0], link) })
+		if i < 0 {
+			t.Fatalf("no row of %s links to %s", resultsPage, link)
+		}
+		if got, _, _ := strings.Cut(rows[i].cells[2], ","); got != want {
+			t.Errorf("%s:%d: column 3 of %s is %q, want %q", resultsPage, rows[i].line, name, got, want)
 		}
 	}
+}
+
+func TestCountThatMissesItsGoalIsNotPublished(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct {
+		policy, heading, cell string
+		good, failed          float64 // of the worse seed
+		accepted              bool
+	}{
+		{gpupool, "GPUs with gpupool", "4", 95, 0, true},
+		{gpupool, "GPUs with gpupool", "4", 94.6, 0, false},
+		{gpupool, "GPUs with gpupool", "4", 99, 1, false},
+		{gpupool, "fewest GPUs", "4", 94.6, 0, false},
+		{gpupool, "GPUs given", "4", 94.6, 0, true},
+		{splitByHand, "split by hand", "4", 94.6, 0, false},
+		{splitByHand, "split by hand", "4 (94.6 %)", 94.6, 0, true},
+	} {
+		better := result{name: "row", policy: c.policy, gpus: 4, held: 4, good: 100}
+		worse := better
+		worse.good, worse.failed = c.good, c.failed
+		why := recording{results: []result{better, worse}}.objectionToCell("row", c.heading, c.cell)
+		unittest.Equal(t, fmt.Sprintf("%+v is accepted", c), why == "", c.accepted)
+	}
+}
+
+// tableRow is a row in the body of a Markdown table.
+type tableRow struct {
+	line            int
+	headings, cells []string
+}
+
+func tableRows(text string) (rows []tableRow) {
+	var headings []string
+	for i, line := range strings.Split(text, "\n") {
+		switch cells := tableCells(line); {
+		case cells == nil || headings == nil: // A table ends or begins.
+			headings = cells
+		case cells[0] != "---":
+			rows = append(rows, tableRow{i + 1, headings, cells})
+		}
+	}
+	return rows
 }
 
 func tableCells(line string) (cells []string) {
@@ -93,44 +153,65 @@ func tableCells(line string) (cells []string) {
 	return cells
 }
 
-func (all recording) checkCells(t *testing.T, name string, headings, cells []string, strict bool) {
-	t.Helper()
-	figures := all.figures(name)
-	for i, heading := range headings {
-		forms, known := figures[heading]
-		switch {
-		case known && !slices.Contains(forms, strings.ReplaceAll(cells[i], ",", "")):
-			t.Errorf("%s: %s is %q in the docs, and %q in the recordings", name, heading, cells[i], forms)
-		case !known && strict && heading != "scenario" && heading != "load":
-			t.Errorf("%s: the column %q is not checked", name, heading)
-		}
+func (r result) reachesGoal() bool { return r.good >= 100*GoodputGoal && r.failed == 0 }
+
+// countedPolicies gives the policy of each column in which a bare number claims that so many GPUs suffice.
+func countedPolicies() map[string]string {
+	return map[string]string{
+		"GPUs with gpupool": gpupool, "dedicated": dedicated, "static packing": staticPacking,
+		"autoscaler for each model": perModelAutoscaler, "split by hand": splitByHand,
 	}
 }
 
-// figures gives the worst of a scenario's seeds, in the forms that a cell may have, by the heading of its column.
+// objectionToCell returns why a cell of a scenario's row may not be published, or "".
+func (all recording) objectionToCell(name, heading, cell string) string {
+	if slices.Contains([]string{"scenario", "load", "bound"}, heading) { // These are not recorded.
+		return ""
+	}
+	forms, known := all.figures(name)[heading]
+	if !known {
+		return "has a heading that this test does not know"
+	}
+	hasShare := strings.HasSuffix(cell, "%)")
+	if policy, isCount := countedPolicies()[heading]; isCount && !hasShare {
+		if _, r := all.extremes(name, policy); !r.reachesGoal() {
+			return fmt.Sprintf("is a count that misses its goal: %.1f %% of requests are good, and %.0f fail", r.good, r.failed)
+		}
+	}
+	want := forms[0]
+	if hasShare {
+		want = forms[len(forms)-1]
+	}
+	if strings.ReplaceAll(cell, ",", "") != want {
+		return fmt.Sprintf("is %q, want %q", cell, want)
+	}
+	return ""
+}
+
+// figures gives the worst of a scenario's seeds, by the heading of its column. A count of GPUs has a second form, with its
+// share of good requests.
 func (all recording) figures(name string) map[string][]string {
 	percent := func(x float64) string { return fmt.Sprintf("%.1f %%", x) }
 	_, r := all.extremes(name, gpupool)
 	_, static := all.extremes(name, staticPacking)
 	_, lru := all.extremes(name, lruOnSameGPUs)
 	figures := map[string][]string{
-		"GPUs": {fmt.Sprint(r.gpus)}, "available": {fmt.Sprint(r.gpus)}, "needed": {fmt.Sprint(r.needed)},
+		"GPUs given": {fmt.Sprint(r.gpus)}, "needed": {fmt.Sprint(r.needed)},
 		"held": {fmt.Sprintf("%.1f", r.held)}, "nodes": {fmt.Sprintf("%.1f", r.nodes)},
-		"good": {percent(r.good)}, "from minute 0": {percent(r.fromStart)}, "worst kind": {percent(r.worstKind)},
+		"good": {percent(r.good)}, "worst kind": {percent(r.worstKind)},
+		"from minute 0": {percent(r.fromStart)}, "on time": {percent(r.fromStart)},
 		"failed": {fmt.Sprint(r.failed)}, "starts an hour": {fmt.Sprint(r.starts)},
-		"gpupool":           {fmt.Sprintf("%.1f (%s)", r.held, percent(r.good))},
-		"GPUs with gpupool": {fmt.Sprint(r.held)}, "on time": {percent(r.fromStart)},
 		"median answer":     {fmt.Sprintf("%.1f s instead of %.1f", r.answer, static.answer)},
 		"LRU on these GPUs": {percent(lru.good)},
 	}
-	if lru.held == 0 {
+	if lru.name == "" {
+		figures["LRU on these GPUs"] = []string{"not run"}
+	} else if lru.held == 0 {
 		figures["LRU on these GPUs"] = []string{"does not fit"}
 	}
-	for heading, policy := range map[string]string{
-		"dedicated": dedicated, "static packing": staticPacking, "autoscaler for each model": perModelAutoscaler, "split by hand": splitByHand,
-	} {
-		_, b := all.extremes(name, policy)
-		figures[heading] = []string{fmt.Sprint(b.held), fmt.Sprintf("%v (%s)", b.held, percent(b.good))}
+	for heading, policy := range countedPolicies() {
+		_, x := all.extremes(name, policy)
+		figures[heading] = []string{fmt.Sprint(x.held), fmt.Sprintf("%v (%s)", x.held, percent(x.good))}
 	}
 	return figures
 }
