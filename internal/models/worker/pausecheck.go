@@ -27,7 +27,8 @@ type pauseWatch struct {
 	resumed bool               // that trial's wake has begun
 
 	trials, damaged int  // trials that were judged, and their damaged lists
-	settled         bool // another would add nothing
+	settled         bool // another would add nothing, unless it has more time
+	tooSlow         bool // the last one could not tell, because its answers were not under way in time
 }
 
 // abandon ends the open trial, if there is one.
@@ -48,6 +49,7 @@ func (p *pauseWatch) observe(outcomes []engine.Copy) (result, why string) {
 	}
 	p.trials++
 	p.settled = true
+	p.tooSlow = false
 	intact, mayRepeat := slices.Contains(outcomes, engine.CopyIntact), p.trials < maxPauseTrials
 	switch {
 	case p.damaged >= damagedLists:
@@ -59,9 +61,21 @@ func (p *pauseWatch) observe(outcomes []engine.Copy) (result, why string) {
 		return apitype.PausePending, ""
 	case slices.Contains(outcomes, engine.CopyMissed) || p.damaged > 0:
 		p.settled = !mayRepeat
+		p.tooSlow = slices.Contains(outcomes, engine.CopyMissed)
 		return apitype.PauseUnchecked, "too few of the check's answers spanned a sleep"
 	}
 	return apitype.PauseUnchecked, "it does not copy the check's words even without a pause"
+}
+
+// wantsTrial reports whether a trial could add to a result. One that an operator asks for has more time than the others.
+func (p *pauseWatch) wantsTrial(result string, isAskedFor bool) bool {
+	switch result {
+	case apitype.PausePending, apitype.PauseUnchecked:
+		return !p.settled || p.tooSlow && isAskedFor
+	case apitype.PausePassed:
+		return !p.settled && isAskedFor
+	}
+	return false
 }
 
 // pauseVerdicts returns those of other workers and this one's own.
@@ -99,21 +113,28 @@ func (w *worker) failedPause(e protocol.Engine) protocol.PauseCheck {
 // needsPauseTrial reports whether the sleep that begins now should have a trial. After a failed sleep or wake, the next
 // has none, which shows whether the trial was the cause.
 func (w *worker) needsPauseTrial(r *replica) bool {
-	if r.want.Busy || len(r.inherited) > 0 || r.pause.settled || w.historyOf(r.spec).switchFailures > 0 {
+	if r.want.Busy || len(r.inherited) > 0 || w.historyOf(r.spec).switchFailures > 0 {
 		return false
 	}
-	result := w.pauseCheck(r).Result
-	isAskedFor := r.want.CheckRevision > r.spec.CheckRevision
-	return result == apitype.PausePending || result == apitype.PauseUnchecked || result == apitype.PausePassed && isAskedFor
+	return r.pause.wantsTrial(w.pauseCheck(r).Result, r.isCheckAskedFor())
 }
+
+// isCheckAskedFor reports whether the present sleep is an operator's, such as that of doctor --run.
+func (r *replica) isCheckAskedFor() bool { return r.want.CheckRevision > r.spec.CheckRevision }
 
 // withPauseTrial opens a trial, and returns a sleep that begins it first.
 func (w *worker) withPauseTrial(r *replica, sleep engine.Switch) engine.Switch {
 	p := r.process
 	trial := p.client.NewPauseTrial(r.abilities, &p.probeTokens)
 	r.pause.trial = trial
+	// In a swap, another model waits for the answers to begin. A GPU needs a fraction of a second for that, unless it
+	// compiles kernels first or has layers on the CPU. Nobody waits for an operator's sleep.
+	patience := w.o.HealthInterval / 4
+	if r.isCheckAskedFor() {
+		patience = max(patience, switchTimeout/4)
+	}
 	return func(ctx context.Context, c *engine.Client, abilities engine.Abilities) error {
-		beginCtx, cancel := context.WithTimeout(ctx, w.o.HealthInterval/4) // A GPU needs a fraction of a second.
+		beginCtx, cancel := context.WithTimeout(ctx, patience)
 		defer cancel()
 		trial.Begin(beginCtx, p.hasHostCache())
 		return sleep(ctx, c, abilities)

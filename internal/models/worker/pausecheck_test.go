@@ -126,3 +126,14 @@ func TestWhatTrialsSettle(t *testing.T) {
 		unittest.Equal(t, trials, strings.Join(got, " "), want)
 	}
 }
+
+func TestOperatorsSleepRepeatsTrialsThatWereTooSlow(t *testing.T) {
+	for outcome, want := range map[engine.Copy]bool{engine.CopyMissed: true, engine.CopyUnable: false, engine.CopyIntact: false} {
+		var watch pauseWatch
+		result := apitype.PausePending
+		for watch.wantsTrial(result, false /* isAskedFor */) {
+			result, _ = watch.observe([]engine.Copy{outcome})
+		}
+		unittest.Equal(t, "another trial when it is "+result, watch.wantsTrial(result, true /* isAskedFor */), want)
+	}
+}

@@ -204,7 +204,7 @@ func (w *worker) wake(r *replica) {
 	}
 	firstSkippedCopy := r.abilities.CopiesOnce && r.wakesSinceLoad == 2
 	// Every reload is checked, because a probe costs little beside it.
-	if r.sleptToDisk || firstSkippedCopy || r.checkedAt.IsZero() || r.want.CheckRevision > r.spec.CheckRevision {
+	if r.sleptToDisk || firstSkippedCopy || r.checkedAt.IsZero() || r.isCheckAskedFor() {
 		r.spec.CheckRevision = r.want.CheckRevision
 		verify = r.verifier(r.answer)
 	}
