@@ -25,6 +25,7 @@ type Kind struct {
 	Program    string // its executable, by which it is detected in a command and found in PATH
 	Install    string // a command that installs it
 	HealthPath string // path that answers 200 once the engine is ready
+	PingPath   string // path that shows sooner than HealthPath that a ready engine does not hang, or ""
 
 	// Static capabilities, assumed before an engine has run. Abilities holds what a running engine reports.
 	CanSetKVSize     bool // gpupool can choose the size of its KV cache

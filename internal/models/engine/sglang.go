@@ -26,7 +26,8 @@ func sgLang() Kind {
 		Name:                 "sglang",
 		Program:              "sglang",
 		Install:              "python3 -m venv ~/sglang && . ~/sglang/bin/activate && pip install sglang",
-		HealthPath:           "/health", // generates a token, and takes at least a second
+		HealthPath:           "/health",      // generates a token, and takes at least a second
+		PingPath:             "/server_info", // asks the scheduler, and waits for no token
 		CanSetKVSize:         true,
 		PreallocatesKV:       true,
 		MustFitGPU:           true,

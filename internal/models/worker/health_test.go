@@ -1,6 +1,7 @@
 package worker
 
 import (
+	"strings"
 	"testing"
 
 	"github.com/gpupool/gpupool/internal/models/phase"
@@ -16,5 +17,16 @@ func TestOutputCountsAsHealth(t *testing.T) {
 		if r.missedChecks != want {
 			t.Errorf("in epoch %d it has missed %d checks, want %d", epoch, r.missedChecks, want)
 		}
+	}
+}
+
+// SGLang's /health sleeps for a second before it looks for a token (health_generate in srt/entrypoints/http_server.py).
+func TestSleepDoesNotWaitForSGLangsHealth(t *testing.T) {
+	h, e := newHarness(t, Options{HealthInterval: patientHealthInterval}), mock("sglang", "m")
+	h.poke(h.move(e, awake), "/is_sleeping") // This marks the end of its start in the log.
+	h.move(e, asleep)
+	h.awaitLog("POST /release_memory_occupation", 1)
+	if _, sleep, _ := strings.Cut(h.logged(), "/is_sleeping"); strings.Contains(sleep, "/health") || !strings.Contains(sleep, "/server_info") {
+		t.Errorf("want /server_info in the place of /health, got %s", sleep)
 	}
 }

@@ -81,6 +81,18 @@ func (p *process) checkHealth(ctx context.Context, timeout time.Duration) error 
 	return conn.Close()
 }
 
+// ping asks a ready engine for a sign of life, by its quickest way. Each swap waits for that.
+func (p *process) ping(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	if p.kind.PingPath != "" && p.checkListener() == nil {
+		if _, err := p.client.Get(ctx, p.kind.PingPath); err == nil || ctx.Err() != nil { // An old release may lack the path.
+			return err
+		}
+	}
+	return p.checkHealth(ctx, probeTimeout)
+}
+
 // awaitReady waits until the engine is healthy, checks that it requires its key, and asks what it can do.
 func (p *process) awaitReady(ctx context.Context, misconfigTimeout time.Duration) (abilities engine.Abilities, err error) {
 	err = p.awaitHealthy(ctx, misconfigTimeout)

@@ -147,7 +147,7 @@ func (w *worker) freezer(r *replica) freeze.Processes {
 // skipMemoryCheck is set if the engine has slept and woken before.
 func (o *Options) sleepThroughEngine(ctx context.Context, p *process, sleep engine.Switch, abilities engine.Abilities, skipMemoryCheck bool) error {
 	// Another model waits for this memory, so an engine that is frozen must not use up the time that a sleep may take.
-	if err := p.checkHealth(ctx, probeTimeout); errors.Is(err, context.DeadlineExceeded) {
+	if err := p.ping(ctx); errors.Is(err, context.DeadlineExceeded) {
 		return fmt.Errorf("it hangs: %w", err)
 	}
 	if !abilities.CanSleepMidRequest {
