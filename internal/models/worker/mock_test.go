@@ -202,6 +202,11 @@ func (m *mockEngine) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			w.WriteHeader(http.StatusServiceUnavailable)
 		}
 	case "/version", "/server_info":
+		if m.fault == "slow steps" && m.requests > 0 { // SGLang answers between steps (event_loop_normal in its scheduler.py).
+			m.mu.Unlock()
+			<-r.Context().Done()
+			m.mu.Lock()
+		}
 		fmt.Fprintf(w, `{"version":%q}`, m.version)
 	case "/models":
 		fmt.Fprintf(w, `{"data":[{"id":%q}]}`, option(os.Args, "--model"))

@@ -82,15 +82,15 @@ func (p *process) checkHealth(ctx context.Context, timeout time.Duration) error 
 }
 
 // ping asks a ready engine for a sign of life, by its quickest way. Each swap waits for that.
-func (p *process) ping(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+func (p *process) ping(ctx context.Context, timeout time.Duration) error {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	if p.kind.PingPath != "" && p.checkListener() == nil {
 		if _, err := p.client.Get(ctx, p.kind.PingPath); err == nil || ctx.Err() != nil { // An old release may lack the path.
 			return err
 		}
 	}
-	return p.checkHealth(ctx, probeTimeout)
+	return p.checkHealth(ctx, timeout)
 }
 
 // awaitReady waits until the engine is healthy, checks that it requires its key, and asks what it can do.

@@ -19,6 +19,15 @@ const (
 	sleepRetryPause = 250 * time.Millisecond
 )
 
+// errUnresponsive says that an engine gave no sign of life in time, so it was not asked to sleep.
+var errUnresponsive = errors.New("it does not respond")
+
+// canServeOn reports whether a failed sleep has left a busy engine as it was. One that does not respond may only be slow,
+// as SGLang is while it compiles many grammars. If it hangs, its health checks stop it.
+func canServeOn(sleepErr error) bool {
+	return errors.Is(sleepErr, engine.ErrSleepRefused) || errors.Is(sleepErr, errUnresponsive)
+}
+
 // retryRefusals repeats a sleep that the engine refuses. With mayGiveUp, it returns the refusal after sleepAttempts.
 // Otherwise it then waits for the engine's requests to end.
 func retryRefusals(p *process, sleep engine.Switch, mayGiveUp bool) engine.Switch {

@@ -2,6 +2,7 @@ package worker
 
 import (
 	"testing"
+	"time"
 
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 	"github.com/gpupool/gpupool/internal/site/unittest"
@@ -55,4 +56,20 @@ func TestRefusalUnderAnEarlierServerWaitsForTheRequests(t *testing.T) {
 	h.awaitLog("GET /v1/loads", 2)
 	h.poke(s, "/end")
 	unittest.Equal(t, "port", h.await("m", at(asleep)).Port, s.Port)
+}
+
+func TestUnresponsiveEngineIsStoppedOnlyWithoutRequests(t *testing.T) {
+	h, e := newHarness(t, Options{pingTimeout: time.Millisecond}), mock("sglang", "m", "MOCK_FAULT=slow steps")
+	s := h.move(e, awake)
+	e.PauseChecks = passedPause(s)
+	h.poke(s, "/begin")
+	e.Busy, e.MayRefuseSleep = true, true
+	h.want(as(e, asleep))
+	s = h.await("m", func(s protocol.Status) bool { return s.SleepRefused || at(cold)(s) })
+	unittest.Equal(t, "awake", at(awake)(s), true)
+
+	h.move(e, awake)
+	e.Busy = false
+	h.want(as(e, asleep))
+	unittest.Contains(t, "reason", h.await("m", at(cold)).SwitchFailure, "does not respond")
 }

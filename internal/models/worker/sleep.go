@@ -98,7 +98,7 @@ func (w *worker) beginSleep(r *replica, freeGPU func(context.Context) error) {
 			r.refusedRevision = 0
 		},
 		failed: func(err error) {
-			if mayRefuse && errors.Is(err, engine.ErrSleepRefused) {
+			if mayRefuse && canServeOn(err) {
 				r.refuseSleep(revision, err)
 				return
 			}
@@ -147,8 +147,8 @@ func (w *worker) freezer(r *replica) freeze.Processes {
 // skipMemoryCheck is set if the engine has slept and woken before.
 func (o *Options) sleepThroughEngine(ctx context.Context, p *process, sleep engine.Switch, abilities engine.Abilities, skipMemoryCheck bool) error {
 	// Another model waits for this memory, so an engine that is frozen must not use up the time that a sleep may take.
-	if err := p.ping(ctx); errors.Is(err, context.DeadlineExceeded) {
-		return fmt.Errorf("it hangs: %w", err)
+	if err := p.ping(ctx, cmp.Or(o.pingTimeout, probeTimeout)); errors.Is(err, context.DeadlineExceeded) {
+		return fmt.Errorf("%w: %w", errUnresponsive, err)
 	}
 	if !abilities.CanSleepMidRequest {
 		if err := drain(ctx, p); err != nil {

@@ -47,6 +47,7 @@ type Options struct {
 	HostFree      func() int64 // measures Report.HostFreeMiB; may be nil
 
 	HealthInterval time.Duration // interval and timeout of health checks; default 20 s
+	pingTimeout    time.Duration // for the sign of life before a sleep; default probeTimeout
 	Grace          time.Duration // between preemption and SIGKILL
 	Log            io.Writer     // for the engines' output and the worker's own; several goroutines write to it
 }
