@@ -18,11 +18,12 @@ const (
 // pauseSubject is what a verdict is about. All simulated GPUs and engines of a model are of one kind.
 type pauseSubject struct {
 	model     *Model
+	launch    string
 	hostCache bool
 }
 
 func (e *simEngine) pauseSubject() pauseSubject {
-	return pauseSubject{e.spec, e.startCmd.OffloadMiB > 0}
+	return pauseSubject{e.spec, e.launch, e.startCmd.OffloadMiB > 0}
 }
 
 // pauseTrial is the state of the worker's own requests in an engine.
@@ -64,7 +65,7 @@ func (cl *cluster) resumePauseTrial(e *simEngine) {
 func (cl *cluster) passPauseTrial(e *simEngine) {
 	e.trial = pauseTrial{}
 	cl.pausePassed[e.pauseSubject()] = true
-	cl.pausePassed[pauseSubject{model: e.spec}] = true // A pass with a host cache also holds without one.
+	cl.pausePassed[pauseSubject{model: e.spec, launch: e.launch}] = true // A pass with a host cache also holds without one.
 	for _, x := range cl.engines {
 		if x.spec == e.spec && x.Phase() == phase.Serving {
 			cl.post(cl.status(x))
