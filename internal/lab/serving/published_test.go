@@ -113,7 +113,7 @@ func TestCountThatMissesItsGoalIsNotPublished(t *testing.T) {
 		{gpupool, "GPUs with gpupool", "4", 94.6, 0, false},
 		{gpupool, "GPUs with gpupool", "4", 99, 1, false},
 		{gpupool, "fewest GPUs", "4", 94.6, 0, false},
-		{gpupool, "GPUs given", "4", 94.6, 0, true},
+		{gpupool, "GPUs tested", "4", 94.6, 0, true},
 		{splitByHand, "split by hand", "4", 94.6, 0, false},
 		{splitByHand, "split by hand", "4 (94.6 %)", 94.6, 0, true},
 	} {
@@ -196,14 +196,16 @@ func (all recording) figures(name string) map[string][]string {
 	_, static := all.extremes(name, staticPacking)
 	_, lru := all.extremes(name, lruOnSameGPUs)
 	figures := map[string][]string{
-		"GPUs given": {fmt.Sprint(r.gpus)}, "needed": {fmt.Sprint(r.needed)},
+		"GPUs tested": {fmt.Sprint(r.gpus)}, "needed": {fmt.Sprint(r.needed)},
 		"held": {fmt.Sprintf("%.1f", r.held)}, "nodes": {fmt.Sprintf("%.1f", r.nodes)},
 		"good": {percent(r.good)}, "worst kind": {percent(r.worstKind)},
-		"from minute 0": {percent(r.fromStart)}, "on time": {percent(r.fromStart)},
+		"from minute 0": {percent(r.fromStart)}, "on time with gpupool": {percent(r.fromStart)},
 		"failed": {fmt.Sprint(r.failed)}, "starts an hour": {fmt.Sprint(r.starts)},
 		"median answer":     {fmt.Sprintf("%.1f s instead of %.1f", r.answer, static.answer)},
 		"LRU on these GPUs": {percent(lru.good)},
 	}
+	figures["good in the worst group"] = figures["worst kind"]
+	figures["median answer, against static packing"] = figures["median answer"]
 	if lru.name == "" {
 		figures["LRU on these GPUs"] = []string{"not run"}
 	} else if lru.held == 0 {
