@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -174,6 +175,13 @@ func flagError(c *cobra.Command, err error) error {
 	}
 	if bad, ok := errors.AsType[*pflag.InvalidValueError](err); ok && bad.GetFlag().Name == "to" && c.Name() == "undo" {
 		return cmdenv.Usagef("--to: expected a number from gpupool models history, got %q", bad.GetValue())
+	}
+	if bad, ok := errors.AsType[*pflag.InvalidValueError](err); ok {
+		const whole = "a whole number, in digits only"
+		expected := map[string]string{"int": whole, "int64": whole, "uint": whole, "uint64": whole, "float64": "a number", "bool": "true or false"}
+		if kind := expected[bad.GetFlag().Value.Type()]; kind != "" && errors.Is(err, strconv.ErrSyntax) {
+			return cmdenv.Usagef("--%s: expected %s, got %q: see %s --help", bad.GetFlag().Name, kind, bad.GetValue(), c.CommandPath())
+		}
 	}
 	if unknown != nil {
 		isContext := slices.Contains([]string{"c", "ctx-size", "num-ctx", "max-model-len"}, unknown.GetSpecifiedName())

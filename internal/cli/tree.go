@@ -23,7 +23,7 @@ var sections = []struct{ title, commands string }{
 // foreignCommands maps the commands of other tools to ours.
 func foreignCommands() map[string]string {
 	return map[string]string{
-		"kill": "cancel", "scancel": "cancel", "list": "ps", "ls": "ps", "status": "ps", "squeue": "ps",
+		"kill": "cancel", "scancel": "cancel", "status": "ps", "squeue": "ps",
 		"sinfo": "gpus", "nvidia-smi": "gpus", "srun": "run", "sbatch": "slurm sbatch", "start": "run", "inspect": "show", "describe": "show",
 		"why": "show", "watch": "top", "users": "tenants", "init": "serve", "install": "service install",
 		"drain": "gpus drain", "cordon": "gpus cordon", "uncordon": "gpus uncordon", "hosts drain": "gpus drain", "hosts cordon": "gpus cordon", "requeue": "task requeue",
@@ -31,6 +31,7 @@ func foreignCommands() map[string]string {
 
 		// These are Ollama's.
 		"stop": "cancel for a task, or gpupool models unload for a model", "rm": "cancel for a task, or gpupool models remove for a model",
+		"list": "ps for tasks, or gpupool models for models", "ls": "ps for tasks, or gpupool models for models",
 		"pull": "models add", "create": "models add", "chat": "models chat", "cp": "models set NAME --alias OTHER",
 		"models pull": "models add", "models create": "models add", "models run": "models chat", "models stop": "models unload",
 		"models ps": "models", "models cp": "models set NAME --alias OTHER", "models serve": "serve",

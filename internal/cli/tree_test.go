@@ -55,6 +55,8 @@ func TestTree(t *testing.T) {
 	}{
 		{[]string{"models", "pull", "x"}, "try gpupool models add"}, {[]string{"stop", "chat"}, "gpupool models unload"},
 		{[]string{"models", "set", "m", "--ctx-size", "8"}, "use --context-length"},
+		{[]string{"models", "set", "m", "--context-length", "32k"}, `expected a whole number, in digits only, got "32k"`},
+		{[]string{"list"}, "gpupool models for models"},
 		{[]string{"kill", "3"}, "try gpupool cancel"}, {[]string{"squeue"}, "try gpupool ps"}, {[]string{"lab", "nonsense"}, "see gpupool lab --help"}, {[]string{"ps", "x"}, `gpupool ps takes no "x"`},
 	} {
 		if code, _, errs := runApp(t.Context(), x.args...); code != cmdenv.ExitUsage || !strings.Contains(errs, x.want) {

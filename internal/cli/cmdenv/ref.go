@@ -232,7 +232,8 @@ func findByName(ctx context.Context, api *client.Client, name string) (uint64, e
 			matchID = array // The first task stands for the array.
 		}
 	case matchID == 0:
-		return 0, fmt.Errorf("you have no task named %s: gpupool ps -a lists your tasks; use the ID of one that was run without --name", name)
+		return 0, fmt.Errorf("you have no task named %s: gpupool ps -a lists your tasks; use the ID of one that was run without --name. "+
+			"For a model, see gpupool models --help", name)
 	case len(active) > 1:
 		return 0, fmt.Errorf("several tasks are named %s: give one of the IDs %s; cancel, hold, release, set and requeue take all with --name",
 			name, strings.Join(active, ", "))

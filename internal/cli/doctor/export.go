@@ -2,6 +2,7 @@ package doctor
 
 import (
 	"fmt"
+	"regexp"
 	"runtime"
 	"strings"
 
@@ -55,9 +56,10 @@ func (r Report) Export(version string) string {
 
 // withoutPaths masks the file names in an error message.
 func withoutPaths(text string) string {
+	speed := regexp.MustCompile(`^[0-9.]*([KMG]i?B|tokens)/s[).,;]*$`)
 	words := strings.Fields(text)
 	for i, word := range words {
-		if strings.Contains(word, "/") && word != "mig/config" { // That is the name of an NVIDIA capability.
+		if strings.Contains(word, "/") && !speed.MatchString(word) && word != "mig/config" { // That is the name of an NVIDIA capability.
 			words[i] = "PATH"
 		}
 	}

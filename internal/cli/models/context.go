@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strconv"
 
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
@@ -138,4 +139,26 @@ func contextLines(before, m apitype.Model, tokens int) []string {
 		how = fmt.Sprintf("run gpupool models set %s -- %s %d", shellWord(cmp.Or(m.Base, m.ID)), option, tokens)
 	}
 	return []string{fmt.Sprintf("Its engine keeps %s, and /v1/models lists %d. For another context, %s", kept, m.ContextLength, how)}
+}
+
+// withChosenContext returns the command of m's definition def. If only the other definition names a context, it adds the one
+// that gpupool chose, so that the two can be compared.
+func withChosenContext(m apitype.Model, def, other apitype.ModelSpec) []string {
+	tokens := engineContext(m)
+	if tokens == 0 || def.Source == "" {
+		return def.Command
+	}
+	kind := kindOf(m)
+	if kind.FixedContext(saidOptions(kind, def)) > 0 || kind.FixedContext(saidOptions(kind, other)) == 0 {
+		return def.Command
+	}
+	return append(slices.Clip(def.Command), kind.ContextOption, strconv.Itoa(tokens))
+}
+
+// contextText gives a model's context, and tells the engine's from a shorter one that is only listed.
+func contextText(m apitype.Model) string {
+	if tokens := engineContext(m); tokens > m.ContextLength && m.Spec.ContextLength == m.ContextLength {
+		return fmt.Sprintf("%d tokens; /v1/models lists %d (--context-length)", tokens, m.ContextLength)
+	}
+	return fmt.Sprintf("%d tokens", m.ContextLength)
 }

@@ -40,3 +40,16 @@ func TestKeptContextNamesTheEnginesFlag(t *testing.T) {
 	unittest.Contains(t, "reply", contextLines(m, m, 8000),
 		"keeps its context of 2048 tokens, and /v1/models lists 2048. For another context, run gpupool models set m -- --ctx-size 8000")
 }
+
+func TestRepliesGiveTheEnginesContext(t *testing.T) {
+	model := func(said, runs, env string) apitype.Model {
+		def := apitype.ModelSpec{Engine: "vllm", Source: "/m", Command: strings.Fields(said)}
+		spec := apitype.ModelSpec{Engine: "vllm", Command: strings.Fields("vllm serve /m --max-model-len " + runs), Env: []string{env}}
+		return apitype.Model{ID: "m", Definition: &def, Spec: &spec}
+	}
+	before, after := model("", "4096", "GPUPOOL_RAISED_CONTEXT=1"), model("--max-model-len 8000", "8000", "GPUPOOL_RAISED_CONTEXT=8000")
+	unittest.Equal(t, "headline", changeHeadline(before, after), "model m: changed command")
+	unittest.Equal(t, "old flags", withChosenContext(before, *before.Definition, *after.Definition), []string{"--max-model-len", "4096"})
+	before.ContextLength, before.Spec.ContextLength = 1000, 1000
+	unittest.Contains(t, "lowered", contextText(before), "4096 tokens; /v1/models lists 1000")
+}

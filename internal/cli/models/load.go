@@ -58,6 +58,9 @@ func (a *app) loadModel(ctx context.Context, api *client.Client, name string) (a
 	}
 	shown := ""
 	m, err = awaitModel(ctx, api, m, func(m apitype.Model) bool {
+		if m.Revision != nil && m.Revision.Waits != "" {
+			m.Reason = revisionText(m)
+		}
 		if m.Loading && m.Reason != shown && m.Reason != "" {
 			shown = m.Reason
 			fmt.Fprintf(progress, "gpupool: loading %s (%s): %s\n", m.ID, time.Since(began).Round(time.Second), m.Reason)

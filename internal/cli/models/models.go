@@ -222,7 +222,7 @@ func showModel(w io.Writer, m apitype.Model, recent []apitype.ModelRequest) {
 		rows = append(rows, []string{"Kind", m.Kind})
 	}
 	if m.ContextLength > 0 {
-		rows = append(rows, []string{"Context", fmt.Sprintf("%d tokens", m.ContextLength)})
+		rows = append(rows, []string{"Context", contextText(m)})
 	}
 	if speed := tokensPerSecond(recent...); speed != "" {
 		rows = append(rows, []string{"Speed", speed + " tokens/s for a request, in the last hour"})

@@ -142,6 +142,7 @@ func describeChanges(before, after apitype.Model, content string) (lines []strin
 	was, is := latestRevision(before), latestRevision(after)
 	fields := is.Spec.Diff(was.Spec)
 	was.Spec.Env, is.Spec.Env = changedVariables(was.Spec.Env, is.Spec.Env), changedVariables(is.Spec.Env, was.Spec.Env)
+	was.Spec.Command, is.Spec.Command = withChosenContext(before, was.Spec, is.Spec), withChosenContext(after, is.Spec, was.Spec)
 	for _, field := range fields {
 		if field != "source_path" && fieldText(was.Spec, field) != fieldText(is.Spec, field) {
 			lines = append(lines, fmt.Sprintf("  %s: %s → %s", field, fieldText(was.Spec, field), fieldText(is.Spec, field)))
@@ -160,7 +161,7 @@ func describeChanges(before, after apitype.Model, content string) (lines []strin
 
 // changedVariables returns the user's entries of env that other lacks.
 func changedVariables(env, other []string) []string {
-	return slices.DeleteFunc(engine.WithRaisedContext(env, 0), func(entry string) bool { return slices.Contains(other, entry) })
+	return slices.DeleteFunc(engine.WithoutContextNotes(env), func(entry string) bool { return slices.Contains(other, entry) })
 }
 
 // fieldText formats the value of a spec's field, which is named by its JSON key.

@@ -136,9 +136,15 @@ func aliasMoves(ctx context.Context, api *client.Client, model string, aliases [
 }
 
 func changeHeadline(before, m apitype.Model) string {
+	var fields []string
+	if before.Spec != nil && m.Spec != nil {
+		was, is := *before.Spec, *m.Spec
+		was.Env, is.Env = engine.WithoutContextNotes(was.Env), engine.WithoutContextNotes(is.Env)
+		fields = is.Diff(was)
+	}
 	switch {
-	case before.Spec != nil && m.Spec != nil && len(m.Spec.Diff(*before.Spec)) > 0:
-		return "model " + m.ID + ": changed " + strings.Join(m.Spec.Diff(*before.Spec), ", ")
+	case len(fields) > 0:
+		return "model " + m.ID + ": changed " + strings.Join(fields, ", ")
 	case latestRevision(m).Number != latestRevision(before).Number, m.History == nil && m.Revision != nil:
 		return "model " + m.ID + " has a new revision"
 	}

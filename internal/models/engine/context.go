@@ -38,6 +38,11 @@ func WithRaisedContext(env []string, tokens int) []string {
 	return env
 }
 
+// WithoutContextNotes returns an environment without the variables in which gpupool records what it chose.
+func WithoutContextNotes(env []string) []string {
+	return slices.DeleteFunc(WithRaisedContext(env, 0), func(entry string) bool { return strings.HasPrefix(entry, guessesVariable+"=") })
+}
+
 // ContextFlags returns the flags with which a command gives each request a context length.
 func (k Kind) ContextFlags(command, env []string, tokens int) []string {
 	flags := []string{k.ContextOption, strconv.Itoa(tokens)}

@@ -60,6 +60,8 @@ func Find(name, dir string, env []string) (path string, code int, err error) {
 			name, name, name)
 	case name == "python" && searchPath("python3") != "":
 		err = fmt.Errorf("python: not found in PATH, but python3 is: type that, or activate your environment before")
+	case strings.Contains(name, ":"):
+		err = fmt.Errorf("%s: not found in PATH: for a model, use gpupool models add and gpupool models chat; for an image, use --image", name)
 	default:
 		err = fmt.Errorf("%s: not found in PATH %s", name, pathList)
 	}

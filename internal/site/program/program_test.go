@@ -34,6 +34,7 @@ func TestFind(t *testing.T) {
 		{"CUDA_VISIBLE_DEVICES=0", 127, "CUDA_VISIBLE_DEVICES=0 is not a program: leave it out"},
 		{"A=1", 127, "A=1 is not a program: set variables"},
 		{"source", 127, "source is a shell built-in"},
+		{"qwen3:8b", 127, "qwen3:8b: not found in PATH: for a model"},
 		{"none", 127, "none: not found in PATH " + dir},
 	} {
 		got, code, err := Find(c.name, dir, []string{"PATH=/overridden", "PATH=" + dir + "/bin"})
