@@ -51,6 +51,7 @@ func (ad *admission) submit(s *work.Spec, rerunOf []work.TaskID) error {
 		return err
 	}
 	p := ad.pools.byName[s.Pool]
+	s = ad.placer.sparingModels(p, s)
 	if err := cmp.Or(ad.checkQuota(p, s), ad.placer.checkPinned(p, s), ad.checkGrace(s)); err != nil {
 		return err
 	}
@@ -162,6 +163,9 @@ func (ad *admission) handleDuplicate(t *Task, s *work.Spec) error {
 	original.Scripts = s.Scripts                                        // they may have been edited since
 	if original.Begin != 0 && s.Begin != 0 {                            // a client may compute it from the time of each try
 		original.Begin = s.Begin
+	}
+	if s.ByOwner && s.Request.Isolation == work.IsolationDefault && original.Request.Isolation == work.IsolationAny { // See sparingModels.
+		original.Request.Isolation = s.Request.Isolation
 	}
 	if t.Amended { // The task was edited after it was submitted.
 		original.Priority = s.Priority

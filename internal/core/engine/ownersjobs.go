@@ -52,6 +52,24 @@ func (pl *placer) couldShareFloor(p *pool, r work.Request) bool {
 	})
 }
 
+// sparingModels lets an owner's job that chose no isolation do without MIG, if it can run only on a GPU that a model
+// worker holds. Partitioning that GPU would end every engine on it.
+func (pl *placer) sparingModels(p *pool, s *work.Spec) *work.Spec {
+	r := p.effectiveRequest(s, s.Request)
+	if !s.ByOwner || p.Floor == nil || !r.IsFractional() || r.Isolation != work.IsolationDefault || pl.couldShareFloor(p, r) {
+		return s
+	}
+	needsFloor := pl.floorBeside(p, r, false /* onlyUsable */) < len(pl.floorGPUs(p))
+	hasWorker := slices.ContainsFunc(pl.modelWorkers(p), func(l *Lease) bool { return l.task.wantsOneGPUForModels() })
+	r.Isolation = work.IsolationAny
+	if !needsFloor || !hasWorker || !pl.couldShareFloor(p, r) {
+		return s
+	}
+	relaxed := *s
+	relaxed.Request.Isolation = r.Isolation
+	return &relaxed
+}
+
 // describeJoiningModels is describeOversized for an owner's job. quiet says for how long the models must be idle.
 func describeJoiningModels(t *Task, quiet string) string {
 	const shares = "it shares its GPU with the models, and those that fit beside it keep answering"

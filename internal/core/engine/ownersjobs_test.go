@@ -91,3 +91,30 @@ func TestOwnersJobIsToldWhatItWaitsFor(t *testing.T) {
 	l.worker()
 	l.says(l.e.StateReason(l.smallJob("a", true)).Msg, "starts beside the models")
 }
+
+func TestOwnersJobForgoesMIGOnlyToSpareTheModels(t *testing.T) {
+	for name, c := range map[string]struct {
+		gpus   int
+		edit   func(*work.Spec)
+		shares bool
+	}{
+		"one GPU":     {1, func(*work.Spec) {}, true},
+		"another GPU": {2, func(*work.Spec) {}, false},
+		"a stranger":  {1, func(s *work.Spec) { s.ByOwner = false }, false},
+		"MIG":         {1, func(s *work.Spec) { s.Request.Isolation = work.IsolationMIG }, false},
+		"no sharing":  {1, func(s *work.Spec) { s.NoShare = true }, false},
+	} {
+		l := newFloorLab(t, c.gpus, work.Floor{GPUs: 1, Needed: 1})
+		worker := l.worker()
+		spec := work.Spec{ByOwner: true, IdempotencyKey: "k", Request: work.Request{GPUMemMiB: 2 << 10}}
+		c.edit(&spec)
+		job := l.job(0, spec)
+		if l.job(0, spec) != job {
+			t.Errorf("%s: a repeated submission is not recognised", name)
+		}
+		l.offer(worker, work.SpareMemory{MiB: 20 << 10})
+		if shares := job.hasOpenLease() && job.lease.Parts[0].Slices[0].IsShared(); shares != c.shares {
+			t.Errorf("%s: the job has a share: %t, want %t", name, shares, c.shares)
+		}
+	}
+}
