@@ -48,3 +48,18 @@ func TestAdoptedSuccessorFindsItsPredecessor(t *testing.T) {
 func TestEmptyWorkerOfACordonedNodeIsReleased(t *testing.T) {
 	unittest.Contains(t, "log", playing(t, "a", "keep-warm; worker 1").play(t, "reasons; cordon 1 then=1s"), "release 1")
 }
+
+func TestLoadCommandWakesNoOutdatedEngine(t *testing.T) {
+	w := playing(t, "a sleeps gpu=60 program=old", "worker 1 asleep=a; blocked")
+	log := w.play(t, "models a sleeps gpu=60 program=new trial; load a 1 then=30s")
+	unittest.Equal(t, log, strings.Count(log, "> wake"), 0)
+	unittest.Contains(t, "log", log, "send 1")
+}
+
+func TestRequestDoesNotInterruptItsModelsSuccessor(t *testing.T) {
+	w := playing(t, "a sleeps gpu=60 program=old", "keep-warm; worker 1 awake=a")
+	log := w.play(t, "models a sleeps gpu=60 program=new trial; blocked then=8s; ask a 2 then=20s")
+	unittest.Equal(t, log, strings.Count(log, "> wake"), 0)
+	unittest.Equal(t, log, strings.Count(log, "> start"), 1)
+	unittest.Contains(t, "log", log, "send 2")
+}

@@ -63,6 +63,8 @@ func (s *Scheduler) collectWaitingModels() []waitingModel {
 			// Ask for no further engine: one is on its way, the replica limit is reached, or the model is failing.
 		case replicas < m.MinReplicas && !m.broken(s.now):
 			all = append(all, waitingModel{model: m, due: min(s.now, m.queueDeadline())})
+		case replicas == 0 && !m.Pinned && m.awaitsOnlyRollout():
+			// Its outdated engine could answer none of them, and would take the memory of its successor.
 		case unserved > 0:
 			all = append(all, waitingModel{model: m, due: m.queueDeadline(), extraReplica: replicas > 0 && m.standby() == nil})
 		case m.Pinned && replicas == 0 || m.standby() != nil && unserved == len(m.queue):
