@@ -106,3 +106,11 @@ func TestCopyOnceWakeChecksEachGPUsWeights(t *testing.T) {
 	m := Model{WeightsMiB: 40 << 10, Devices: 2}
 	unittest.Equal(t, "wake", m.CopyOnceWake(time.Second), 1020*time.Millisecond)
 }
+
+func TestShareKeepsItsCapacityWhenAJobAllocates(t *testing.T) {
+	for availableMiB, want := range map[int64]int64{24218: 21938, 24218 - 2048: 21938, 12000: 11895} {
+		if got := UsableOfShare(22500, availableMiB); got != want {
+			t.Errorf("with %d MiB available, engines may use %d, want %d", availableMiB, got, want)
+		}
+	}
+}

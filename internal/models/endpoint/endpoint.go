@@ -62,6 +62,7 @@ type Task struct {
 	GPUs      []sizing.GPU // in the order of Devices
 	DeviceMiB int64        // memory of each; 0 means unknown
 	SliceMiB  int64        // how much of that is the worker's
+	IsShare   bool         // that part is no MIG instance
 
 	// NoEngineIsolation marks a worker that an earlier release submitted. It can only run engines whose secrets and
 	// Unix user are Secrets and RunAs.

@@ -113,6 +113,7 @@ func (l *workerLink) describe(existing []event.EngineObserved) event.WorkerUpdat
 		UsableByDevice:  l.usableByDevice(),
 		Indexes:         l.indexes(),
 		BesideOthers:    otherPrograms(l.GPUs) != "",
+		BesideJobs:      l.IsShare && !l.report.FakeGPUs,
 		Fake:            l.report.FakeGPUs,
 		CanSuspendStart: l.report.ProtocolVersion > 0,
 		Engines:         existing,
@@ -287,6 +288,8 @@ func (l *workerLink) measureCapacity() capacity {
 		c.gpuMiB = 1000 * cost.NoGPUMiB
 	case r.FakeGPUs:
 		c.gpuMiB = cost.Usable(l.SliceMiB)
+	case r.GPUMiB > 0 && l.IsShare:
+		c.gpuMiB = cost.UsableOfShare(l.SliceMiB, r.GPUMiB)
 	case r.GPUMiB > 0: // Cap it at the worker's slice: on a shared GPU, the report includes other tasks' free memory.
 		c.gpuMiB = cost.Usable(min(r.GPUMiB, cmp.Or(l.SliceMiB, r.GPUMiB)))
 	}

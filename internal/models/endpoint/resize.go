@@ -7,8 +7,9 @@ import (
 )
 
 // resize applies a new size of the worker's slice, as when a job starts or ends beside it.
-func (l *workerLink) resize(sliceMiB int64) {
-	l.SliceMiB = sliceMiB
+func (l *workerLink) resize(t Task) {
+	l.SliceMiB = t.SliceMiB
+	l.IsShare = t.IsShare
 	if l.registered {
 		l.capacity = l.measureCapacity()
 		l.sendDesiredState()
@@ -29,14 +30,14 @@ func (e *Endpoint) whyNoRoomBesideJobs(m *Model) string {
 		}
 		mostMiB = max(mostMiB, l.SliceMiB)
 	}
-	if mostMiB == 0 || base.Memory.LeastMiB <= mostMiB || !e.hasWorker(base.Class.String()) || e.mayGetWorker(base.Class) {
+	why := e.Scheduler.WhyJobsLeaveNoRoom(base.Name)
+	if mostMiB > 0 && base.Memory.LeastMiB > mostMiB {
+		why = fmt.Sprintf("it needs at least %.1f GiB of GPU memory, and jobs leave %.1f GiB", float64(base.Memory.LeastMiB)/1024, float64(mostMiB)/1024)
+	}
+	if why == "" || !e.hasWorker(base.Class.String()) || e.mayGetWorker(base.Class) || e.isWorkerGrowing() {
 		return ""
 	}
-	if e.isWorkerGrowing() {
-		return ""
-	}
-	return fmt.Sprintf("it needs at least %.1f GiB of GPU memory, and jobs leave %.1f GiB: try again when they have ended (gpupool ps)",
-		float64(base.Memory.LeastMiB)/1024, float64(mostMiB)/1024)
+	return why + ": try again when they have ended (gpupool ps)"
 }
 
 // isWorkerGrowing has workers take back what jobs have just left, and reports whether one is about to have more.

@@ -25,7 +25,7 @@ func (e *Endpoint) syncWorkers() <-chan struct{} {
 			e.releaseIfUnused(e.workers[id])
 		}
 		if l := e.workers[id]; l != nil && t.Running && l.SliceMiB != t.SliceMiB {
-			l.resize(t.SliceMiB)
+			l.resize(t)
 		}
 		if l := e.workers[id]; l != nil && t.Running && !slices.Equal(l.GPUs, t.GPUs) {
 			if l.GPUs = t.GPUs; l.registered {

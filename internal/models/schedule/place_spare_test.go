@@ -1,6 +1,7 @@
 package schedule
 
 import (
+	"strings"
 	"testing"
 
 	"github.com/gpupool/gpupool/internal/core/work"
@@ -11,8 +12,35 @@ func TestMemoryThatAJobCanHave(t *testing.T) {
 	for worker, want := range map[string]work.SpareMemory{
 		"worker 1 awake=a":          {MiB: 18 << 10, IdleMiB: 48 << 10},
 		"worker 1 awake=a asleep=b": {MiB: 18<<10 - 1792, IdleMiB: 18 << 10},
-		"worker 1 awake=a gpus=2":   {},
+		// The driver's memory comes out of the headroom, but other programs cannot take all of that.
+		"worker 1 awake=a gpu=77": {MiB: 18 << 10, IdleMiB: 48 << 10},
+		"worker 1 awake=a gpu=75": {MiB: 15<<10 + 1280, IdleMiB: 45<<10 + 1280},
+		"worker 1 awake=a gpus=2": {},
 	} {
 		unittest.Equal(t, worker, playing(t, "a sleeps gpu=30; b sleeps gpu=60", worker).s.SpareMemory(1), want)
+	}
+}
+
+// leave gives worker 1 what jobs leave of its GPU.
+func (w *world) leave(gib int64) {
+	x := w.s.worker(1).WorkerUpdated
+	x.UsableGPUMiB = gib << 10
+	x.BesideJobs = gib < 78
+	w.step(x)
+}
+
+func TestEngineTakesNoMemoryOfAJob(t *testing.T) {
+	for script, waits := range map[string]string{
+		"models a sleeps gpu=60 program=new trial":  "jobs leave 50.0 GiB",
+		"models a sleeps\nb sleeps gpu=60; ask b 2": "",
+	} {
+		w := playing(t, "a sleeps", "keep-warm; worker 1 awake=a")
+		w.leave(50)
+		log := w.play(t, script+"; blocked then=10s; ask a 1; over 1")
+		unittest.Equal(t, log, strings.Count(log, "> start"), 0)
+		unittest.Contains(t, "beside the job", log, "send 1")
+		unittest.Equal(t, "it says why", strings.Contains(w.s.RolloutWaits("a"), waits), true)
+		w.leave(78)
+		unittest.Contains(t, "after the job", w.play(t, "wait for=10s"), "> start")
 	}
 }

@@ -147,6 +147,10 @@ func (e *engine) awakeFootprint() int64 {
 	if !e.Started() && e.Desired() != phase.Awake && e.worker.isTooFullFor(m) {
 		return m.LeastMiB // No wakeup finds this much, so the model waits or goes elsewhere.
 	}
+	isPlanned := e.Phase() == phase.Planned
+	if missing := e.worker.missingBesideJobsMiB(e.model); isPlanned && missing > 0 {
+		return e.worker.capacity() + missing // No wakeup finds this much either.
+	}
 	needed := max(m.BaseMiB()+m.UserKVMiB, int64(m.UserGPUMemoryFraction*float64(e.worker.DeviceMiB)), cost.WorkspaceMiB)
 	if !m.EngineSizesKVCache(e.kvMiB) {
 		needed += e.kvMiB
@@ -166,6 +170,9 @@ func (e *engine) awakeFootprint() int64 {
 	})
 	if room < e.worker.capacity() { // Beside pinned engines, sleepers may leave less than it is known to need.
 		left = max(left, needed)
+	}
+	if e.worker.BesideJobs { // What the sleepers keep would otherwise come out of a job's memory.
+		left = max(left, min(e.model.leastFootprintMiB(e.worker), room))
 	}
 	return max(left, (room+1)/2) // At least half, even if sleeping engines must be stopped.
 }

@@ -155,7 +155,8 @@ func locate(t *endpoint.Task, w query.Worker) {
 	for _, slice := range w.Part.Slices {
 		t.Devices = append(t.Devices, slice.GPUID)
 		t.SliceMiB = t.DeviceMiB
-		if slice.Share != nil {
+		t.IsShare = slice.Share != nil
+		if t.IsShare {
 			t.SliceMiB = slice.Share.MemMiB
 		} else if slice.Profile != "" {
 			t.SliceMiB = sliceMemoryMiB(w.GPU, work.Request{Profile: slice.Profile})

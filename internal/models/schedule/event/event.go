@@ -55,6 +55,7 @@ type (
 		Indexes        []int   // of its GPUs in their host
 		UsableByDevice []int64 // UsableGPUMiB is the least of these; nil if they are equal
 		BesideOthers   bool    // other programs use its GPUs too, so engines take no spare memory
+		BesideJobs     bool    // the rest of its GPU is promised to jobs, and no hardware keeps engines out of that
 
 		Fake            bool // its GPUs are emulated: any engine can be paused, and then holds no GPU memory
 		CanSuspendStart bool // it can suspend a start
