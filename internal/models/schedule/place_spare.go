@@ -6,6 +6,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/cost"
+	"github.com/gpupool/gpupool/internal/models/phase"
 	"github.com/gpupool/gpupool/internal/models/schedule/event"
 )
 
@@ -98,4 +99,11 @@ func (s *planner) awaitsJobs(m *model) bool {
 		m.waitsFor = why + ": wait for them to end (gpupool ps), or undo the change"
 	}
 	return why != ""
+}
+
+// shouldTrySleep reports whether an engine must sleep before it is stopped for what it would keep. Jobs take the room that
+// was left for the estimate of that, so it would never be measured, and every switch would be a start.
+func (e *engine) shouldTrySleep(now work.Time) bool {
+	isGuess := e.model.asleepGPUMiB == 0 && e.State() == phase.Awake
+	return e.worker.BesideJobs && isGuess && e.CanSleep && e.Started() && (e.sleepsToDisk() || e.hostCanHold(now))
 }

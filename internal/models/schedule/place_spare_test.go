@@ -44,3 +44,14 @@ func TestEngineTakesNoMemoryOfAJob(t *testing.T) {
 		unittest.Contains(t, "after the job", w.play(t, "wait for=10s"), "> start")
 	}
 }
+
+func TestNoEngineIsStoppedOnAGuessBesideAJob(t *testing.T) {
+	w := playing(t, "a sleeps gpu=50; b sleeps gpu=50", "keep-warm; worker 1 awake=a")
+	x := w.s.worker(1).WorkerUpdated
+	x.UsableGPUMiB = 50<<10 + 1600 // A sleeper keeps 1536 MiB, and is estimated at 1792.
+	x.BesideJobs = true
+	w.step(x)
+	log := w.play(t, "blocked; ask b 1 then=20s; over 1; ask a 2 then=5s")
+	unittest.Equal(t, log, strings.Count(log, "> stop"), 0)
+	unittest.Contains(t, "log", log, "send 2")
+}

@@ -317,6 +317,12 @@ func (e *engine) cheaperToStop(now work.Time) func(*engine) bool {
 // displaceEngine puts a victim to sleep or stops it. If that must wait for host memory or for another engine's wake, a
 // later cycle retries.
 func (s *Scheduler) displaceEngine(v victim, why event.Reason) {
+	if v.mustStop && v.shouldTrySleep(s.now) {
+		if !v.Settled() {
+			return
+		}
+		v.mustStop = false
+	}
 	result := hostMemoryAvailable
 	if v.Started() && !v.mustStop {
 		if v.transferring(phase.Awake) {
