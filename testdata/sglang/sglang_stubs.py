@@ -4,9 +4,11 @@ The compiled kernels are missing, and releasing memory frees nothing. The server
 adapters are SGLang's own.
 """
 
+import os
 import sys
 from collections.abc import Callable
-from functools import partial
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial, partialmethod
 from importlib.abc import Loader, MetaPathFinder
 from importlib.machinery import ModuleSpec
 from types import ModuleType
@@ -41,6 +43,12 @@ def unpinned(create: Callable[..., object], *args: object, **options: object) ->
     return create(*args, **options)
 
 
+def lower_thread_pools() -> None:
+    """Keeps the dozens of threads that compile grammars from starving the model, which a GPU would run."""
+    lowered = partialmethod(ThreadPoolExecutor.__init__, initializer=partial(os.nice, 19))
+    type.__setattr__(ThreadPoolExecutor, "__init__", lowered)
+
+
 class Stubs(MetaPathFinder, Loader):
     """Provides sgl_kernel and torch_memory_saver."""
 
@@ -57,6 +65,7 @@ class Stubs(MetaPathFinder, Loader):
         if module.__name__ == "torch_memory_saver":
             vars(module).update(torch_memory_saver=MagicMock(), configure_subprocess=MagicMock())
             patch_torch()
+            lower_thread_pools()
 
 
 sys.meta_path.append(Stubs())

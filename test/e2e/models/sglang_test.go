@@ -19,16 +19,16 @@ func TestRealSGLang(t *testing.T) {
 	s.env = append(s.env, "PATH="+s.install+"/bin:"+os.Getenv("PATH"), "SGLANG_USE_CPU_ENGINE=1", "TORCHDYNAMO_DISABLE=1", "OMP_NUM_THREADS=1")
 	// It must not find the NVML mock. Its share keeps the other model from being awake beside it.
 	t.Log(s.mustRun("models", "add", "llama", s.path("instruct"), "--engine", "sglang", "--gpus", "1", "--env", "LD_LIBRARY_PATH=", "--stall-timeout", "none", "--",
-		"--device", "cpu", "--attention-backend", "torch_native", "--lora-backend", "torch_native", "--disable-overlap-schedule", "--dtype", "float32", "--max-total-tokens", "4096"))
+		"--device", "cpu", "--attention-backend", "torch_native", "--lora-backend", "torch_native", "--disable-overlap-schedule", "--dtype", "float32", "--max-total-tokens", "16384"))
 	defer func() {
 		for line := range strings.Lines(s.run("models", "logs", "llama").Output()) {
-			if t.Failed() || regexp.MustCompile(`POST /\w+_`).MatchString(line) {
+			if t.Failed() || regexp.MustCompile(`POST /\w+_|check of the pause`).MatchString(line) {
 				t.Logf("%.300s", strings.TrimSpace(line))
 			}
 		}
 	}()
 	s.adaptersAndSwap()
-	t.Log("the check of its pause:", s.model("llama").PauseCheck)
+	s.wantPausePasses("llama")
 	s.swapBesideNewGrammars("llama", "other")
 }
 
@@ -36,7 +36,8 @@ func TestRealSGLang(t *testing.T) {
 // It repeats that with larger grammars until SGLang has refused a sleep.
 func (s realEngine) swapBesideNewGrammars(model, other string) {
 	const streams = 30
-	for properties, refusals := 50, 0; refusals == 0; properties *= 2 {
+	s.mustRun("models", "set", model, "--first-token", "10m") // A CPU would miss the default, so requests would be shed.
+	for properties, refusals := 24, 0; refusals == 0; properties *= 2 {
 		var waits []func()
 		for i := range streams {
 			waits = append(waits, s.background(func() error { return s.followGrammar(model, fmt.Sprintf("p%d_%d_", properties, i), properties) }))
@@ -47,6 +48,9 @@ func (s realEngine) swapBesideNewGrammars(model, other string) {
 			wait()
 		}
 		logs := s.mustRun("models", "logs", model)
+		if starts := strings.Count(logs, "server_args="); starts > 1 { // The gateway hides that from streams that had not begun.
+			s.t.Fatalf("the engine was started %d times, want once", starts)
+		}
 		refusals = strings.Count(logs, `/release_memory_occupation HTTP/1.1" 400`)
 		s.t.Logf("%d streams with grammars of %d properties ended in full; %d sleeps were refused, and %d swaps waited for the requests",
 			streams, properties, refusals, strings.Count(logs, "finishes its requests before it sleeps"))

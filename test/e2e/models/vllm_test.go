@@ -7,12 +7,15 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
 
+	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/site/unittest"
 	"github.com/gpupool/gpupool/test/harness"
 )
 
@@ -133,6 +136,29 @@ func TestRealVLLMAdaptersAndSwap(t *testing.T) {
 	s := newRealEngine(t, "vllm")
 	s.add("llama", "instruct")
 	s.adaptersAndSwap()
+	s.wantPausePasses("llama")
+}
+
+// wantPausePasses has the pause of an awake model checked across an operator's sleep, and reported by doctor. A CPU may be
+// too slow for the check in a swap, which leaves the pause unchecked.
+func (s realEngine) wantPausePasses(model string) {
+	s.t.Helper()
+	verdict := func() string { return regexp.MustCompile(`Its pause[^.]*`).FindString(s.model(model).Fit.Summary) }
+	waitUntilIdle := func() {
+		s.waitFor("it is idle", func() bool { m := s.model(model); return m.Running == 0 && m.PauseCheck != apitype.PausePending })
+	}
+	waitUntilIdle()
+	s.t.Log("after the swaps:", verdict())
+	_, err := s.server.Client(s.api.url).SleepModel(s.ctx, model)
+	harness.Must(s.t, err)
+	s.waitFor("it sleeps", func() bool { e := s.ledgerEntry(model); return e.State == "asleep" && e.Changes == "" })
+	s.answers(model)
+	waitUntilIdle()
+	s.t.Log("after an operator's sleep:", verdict())
+
+	line := regexp.MustCompile(`\w+ +run-model.*`).FindString(s.run("doctor", "--run").Stdout)
+	s.t.Log(line)
+	unittest.Contains(s.t, "doctor", line, "answers go on rightly after a pause")
 }
 
 // adaptersAndSwap gives the model llama two adapters, and then takes its GPU in the middle of a stream.
