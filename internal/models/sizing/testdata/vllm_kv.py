@@ -21,6 +21,7 @@ from vllm.distributed import (
 )
 from vllm.engine.arg_utils import EngineArgs
 from vllm.model_executor.model_loader.utils import initialize_model
+from vllm.model_executor.models import registry
 from vllm.platforms import current_platform
 from vllm.utils.torch_utils import set_default_torch_dtype
 from vllm.v1.core import kv_cache_utils
@@ -65,6 +66,8 @@ def main() -> None:
     # The answers stand for a GPU, so they must not depend on the processor that computes them.
     torch.cpu._is_avx512_bf16_supported = lambda: False
     torch.cpu._is_amx_tile_supported = lambda: False
+    # vLLM inspects each architecture in a new Python, to keep CUDA out of this one. That takes half a minute each.
+    registry._run_in_subprocess = lambda inspect: inspect()
     path = Path(sys.argv[1])
     rows = [json.loads(line) for line in path.read_text().splitlines()]
     with tempfile.TemporaryDirectory() as root:
