@@ -77,7 +77,7 @@ func allRows() []row {
 	slowOnce.CopyOnce = true
 	all := []row{
 		smallTraceRow(),
-		server("even", 5, 0, even(once)),
+		server("even", 4, 0, even(once)),
 		server("stock-even", 5, 0, even(stock)),
 		server("spare", 16, 0, even(stock)),
 		server("pods", 5, 0, even(pods)),
@@ -88,7 +88,7 @@ func allRows() []row {
 		server("100-market", 8, 0, market(100, ClusterConfig{HostMiB: 3 << 20})),
 		server("conversations", 6, 0, even(stock).with((*Traffic).Conversations)),
 		server("slow-even", 7, 0, even(slowOnce)),
-		server("stock-slow-even", 9, 0, even(slow)),
+		server("stock-slow-even", 10, 0, even(slow)),
 		server("slow-market", 5, 0, market(40, slow)),
 		{Scenario{"drawn-9191", GoodputGoal, 6, TeamWarmUp, func(seed uint64) (*Traffic, ClusterConfig, error) {
 			d, _ := drawServable(seed)
