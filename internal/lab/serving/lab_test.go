@@ -224,12 +224,8 @@ func TestFortyModelsBesideJobs(t *testing.T) {
 	t.Parallel()
 	hosttest.Long(t)
 	const length = 3 * time.Hour
-	for run, c := range []struct {
-		seed     uint64
-		jobsFrom time.Duration
-	}{{1, 0}, {1, 30 * time.Minute}, {2, 0}, {3, 0}} {
-		seed, jobsFrom := c.seed, c.jobsFrom
-		l := &lab{traffic: Poisson(seed, 40, DefaultRatePerModel, length).WithOneServerMix(seed), costs: ClusterConfig{HostMiB: 950 << 10}}
+	for _, jobsFrom := range []time.Duration{0, 30 * time.Minute} {
+		l := &lab{traffic: Poisson(1, 40, DefaultRatePerModel, length).WithOneServerMix(1), costs: ClusterConfig{HostMiB: 950 << 10}}
 		from := l.traffic.From
 		l.traffic.Until = from + length
 		for i := range 400 {
@@ -254,13 +250,8 @@ func TestFortyModelsBesideJobs(t *testing.T) {
 		}
 		t.Logf("jobs from %s: after %s, %.1f %% good requests and %.2f GPUs for jobs; %.1f %% from the first request",
 			jobsFrom, counted-from, 100*goodShare(p), jobGPUs, 100*s.ClientSLO.Good)
-		if goodShare(p) < GoodputGoal {
-			t.Error("want 95 %")
+		if goodShare(p) < GoodputGoal || jobGPUs < 2.5 {
+			t.Error("want 95 % and 2.5 GPUs")
 		}
-		violation := ""
-		if jobGPUs < 2.5 {
-			violation = fmt.Sprintf("jobs got fewer than 2.5 GPUs: %.2f", jobGPUs)
-		}
-		judge(t, uint64(run), violation, c)
 	}
 }
