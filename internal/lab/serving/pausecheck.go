@@ -6,8 +6,8 @@ import (
 	"github.com/gpupool/gpupool/internal/models/phase"
 )
 
-// A worker pauses no user's request until requests of its own have survived a sleep (worker/pausecheck.go). Every
-// simulation begins without verdicts, as a new server does, and every check that is completed passes.
+// A worker pauses no user's request until requests of its own have survived a sleep (worker/pausecheck.go). Only a warm
+// simulation begins with verdicts, as a server does that has stored them. Every check that is completed passes.
 
 // These assume 40 ms for each token, and include the worker's polling.
 const (
@@ -36,8 +36,12 @@ func (cl *cluster) supportsPause(e *simEngine) bool {
 	return e.spec.Memory.CanSleep && !cl.costs.NoPause && !cl.isBaseline
 }
 
+func (cl *cluster) hasVerdict(e *simEngine) bool {
+	return cl.costs.Warm || cl.pausePassed[e.pauseSubject()]
+}
+
 func (cl *cluster) mayPause(e *simEngine) bool {
-	return cl.supportsPause(e) && cl.pausePassed[e.pauseSubject()] && !e.trial.isOpen
+	return cl.supportsPause(e) && cl.hasVerdict(e) && !e.trial.isOpen
 }
 
 // beginPauseTrial follows the start of a transition, and returns how much a trial delays it. Only a wake continues an
@@ -47,7 +51,7 @@ func (cl *cluster) beginPauseTrial(e *simEngine) time.Duration {
 		return 0
 	}
 	isIdleSleep := e.Phase() == phase.FallingAsleep && len(e.backlog) == 0
-	e.trial = pauseTrial{isOpen: isIdleSleep && cl.supportsPause(e) && !cl.pausePassed[e.pauseSubject()]}
+	e.trial = pauseTrial{isOpen: isIdleSleep && cl.supportsPause(e) && !cl.hasVerdict(e)}
 	if e.trial.isOpen {
 		return trialBeginTime
 	}
