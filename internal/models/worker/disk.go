@@ -121,7 +121,7 @@ func (f *weightFiles) check() error {
 // canRestOnDisk reports whether a ready engine could reload its weights, and the result could be checked.
 func (w *worker) canRestOnDisk(r *replica) bool {
 	return r.abilities.CanRestOnDisk && r.files.intact.Load() && !r.answer.IsZero() &&
-		w.maySleep(r.want) && !r.want.NoDisk && w.historyOf(r.spec).cannotRestOnDisk == "" && !w.o.FakeGPUs
+		w.maySleep(r.lastWanted) && !r.lastWanted.NoDisk && w.historyOf(r.spec).cannotRestOnDisk == "" && !w.o.FakeGPUs
 }
 
 // diskWaker returns the function that wakes a sleeping replica with weights from disk: those at a path, or for "" its

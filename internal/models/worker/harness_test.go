@@ -31,6 +31,7 @@ type harness struct {
 
 	mu   sync.Mutex
 	last protocol.Report
+	past []protocol.Report // A state may be too brief for polling to see it.
 	log  bytes.Buffer
 }
 
@@ -56,6 +57,7 @@ func newHarness(t *testing.T, o Options) *harness {
 				h.log.Write(line)
 				return
 			}
+			h.past = append(h.past, h.last)
 			h.last = protocol.Report{}
 			if err := json.Unmarshal(line, &h.last); err != nil {
 				t.Error(err)

@@ -88,7 +88,7 @@ func (w *worker) pauseCheck(r *replica) protocol.PauseCheck {
 	if !r.abilities.CanSleepMidRequest || w.o.FakeGPUs {
 		return protocol.PauseCheck{}
 	}
-	verdict := w.pauseVerdicts(r.want).For(r.abilities.Version, r.process.hasHostCache())
+	verdict := w.pauseVerdicts(r.lastWanted).For(r.abilities.Version, r.process.hasHostCache())
 	inDoubt := r.pause.trial != nil || r.pause.damaged > 0 && !r.pause.settled
 	if inDoubt && !verdict.Failed() {
 		return protocol.PauseCheck{Result: apitype.PausePending}

@@ -1,6 +1,7 @@
 package worker
 
 import (
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -71,6 +72,24 @@ func TestPauseVerdictsOfOtherWorkers(t *testing.T) {
 	e.PauseChecks[0].Result, e.Busy, e.MayRefuseSleep = apitype.PauseFailed, true, true
 	h.want(as(e, asleep))
 	h.await("m", func(s protocol.Status) bool { return s.SleepRefused })
+}
+
+func TestStoppingEngineKeepsItsVerdict(t *testing.T) {
+	t.Parallel()
+	h, e := newHarness(t, Options{HealthInterval: patientHealthInterval}), mock("vllm", "m", "MOCK_FAULT=loses a token")
+	verdict := h.verdict(e).PauseCheck
+	h.want()
+	h.eventually("its end", func() bool { return len(h.report().Engines) == 0 })
+
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	var whileStopping []protocol.PauseCheck
+	for _, r := range h.past {
+		if r.Revision == h.revision && len(r.Engines) > 0 {
+			whileStopping = append(whileStopping, r.Engines[0].PauseCheck)
+		}
+	}
+	unittest.Equal(t, "verdicts", slices.Compact(whileStopping), []protocol.PauseCheck{verdict})
 }
 
 func TestEngineThatDiesOfAPauseStillSleeps(t *testing.T) {

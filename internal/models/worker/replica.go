@@ -19,7 +19,8 @@ import (
 // takeover, a cold replica gets another replica's process and reloads it with its own weights.
 type replica struct {
 	protocol.Status
-	want protocol.Engine // the zero value once it is no longer wanted awake or asleep
+	want       protocol.Engine // the zero value once it is no longer wanted awake or asleep
+	lastWanted protocol.Engine // the last want that was not zero, by which an engine that stops is still reported
 	processState
 
 	failedRevision   uint64 // the revision of the server's desired state at which it failed; 0 if it did not
@@ -292,10 +293,10 @@ func (w *worker) status(r *replica) protocol.Status {
 	if w.hasUnifiedMemory() { // It is part of GPUMiB, and must be booked only once. 0 would mean unknown.
 		s.HostMiB = min(s.HostMiB, 1)
 	}
-	h := w.historyOf(r.want)
+	h := w.historyOf(r.lastWanted)
 	s.CannotSleep, s.CannotRestOnDisk, s.CopyOnceFailure = h.cannotSleep, h.cannotRestOnDisk, h.copyOnceFailure
 	if !r.ready { // The engine may have died of the check.
-		s.PauseCheck = w.failedPause(r.want)
+		s.PauseCheck = w.failedPause(r.lastWanted)
 	} else {
 		s.Version, s.CanReloadWeights = r.abilities.Version, r.abilities.CanReloadWeights
 		s.RoundsUpPinnedMemory = r.roundsUpPinnedMemory
@@ -303,7 +304,7 @@ func (w *worker) status(r *replica) protocol.Status {
 		s.PauseCheck = w.pauseCheck(r)
 		s.CanSleepMidRequest = w.o.FakeGPUs || s.PauseCheck.AllowsPause() && r.refusedRevision == 0
 		s.SleepRefused = r.refusesSleep()
-		if !w.maySleep(r.want) {
+		if !w.maySleep(r.lastWanted) {
 			s.CanSleep, s.CanSleepMidRequest, s.CanReloadWeights = false, false, false
 			s.PauseCheck = protocol.PauseCheck{}
 		}

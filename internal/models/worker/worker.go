@@ -213,6 +213,7 @@ func (w *worker) step() {
 			if w.replicas[e.ReplicaName] == nil {
 				w.replicas[e.ReplicaName] = &replica{Status: protocol.Status{ReplicaName: e.ReplicaName, State: phase.Cold}}
 			}
+			w.replicas[e.ReplicaName].lastWanted = e
 		}
 	}
 	for name, cancel := range w.readAhead { // map order is irrelevant: each is cancelled alone

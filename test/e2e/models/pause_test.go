@@ -80,14 +80,15 @@ func TestDamagingPauseIsCaught(t *testing.T) {
 			swapDuringStream()
 			s.ask("chat")
 			s.waitForPauseCheck("chat", apitype.PauseFailed)
-			summary := s.model("chat").Fit.Summary
-			unittest.Contains(t, "models show", summary, "only between requests and without the host cache")
-			t.Log(regexp.MustCompile(`Its pause[^.]*`).FindString(summary))
 
 			// The verdict outlives the engine, its worker and the server.
 			s.mustRun("models", "unload", "chat")
 			s.mustRun("models", "unload", "other")
 			s.waitFor("no worker is left", func() bool { return len(s.list().GPUs) == 0 })
+			s.waitForPauseCheck("chat", apitype.PauseFailed) // It is stored in the background.
+			summary := s.model("chat").Fit.Summary
+			unittest.Contains(t, "models show", summary, "only between requests and without the host cache")
+			t.Log(regexp.MustCompile(`Its pause[^.]*`).FindString(summary))
 			s.server.StopWith(syscall.SIGTERM)
 			s.server.Start()
 			s.server.Ready(s.ctx)
