@@ -19,11 +19,11 @@ import (
 func TestRefusedSleepEndsNoStream(t *testing.T) {
 	hosttest.Long(t)
 	t.Parallel()
-	const conversations = 30
+	const conversations, batch = 30, 4
 	s := newModelServer(t, 1, "0.36.0")
 	throttle, open := s.gate("throttle")
 	s.addModel("hybrid", hybridModel(), "--env", "STANDIN_THROTTLE="+throttle, "--next-token", "5s", "--parallel", "30", "--",
-		"--gpu-memory-utilization", "0.6", "--max-num-seqs", "4", "--kv-offloading-size", "1")
+		"--gpu-memory-utilization", "0.6", "--max-num-seqs", fmt.Sprint(batch), "--kv-offloading-size", "1")
 	s.addModel("other", largeModel(45), "--first-token", "1s")
 	turn := func(tokens int) (wait func()) {
 		var clients sync.WaitGroup
@@ -46,7 +46,10 @@ func TestRefusedSleepEndsNoStream(t *testing.T) {
 	}
 
 	waitForTurn := turn(throttledTokens)
-	s.waitFor("the engine has them all", func() bool { return s.model("hybrid").Running == conversations })
+	s.waitFor("all have come, and some wait in the engine", func() bool {
+		m := s.model("hybrid") // Once the engine has reported a queue, later requests wait in the gateway.
+		return m.Running > batch && m.Running+m.Waiting == conversations
+	})
 	waitForOther := s.background(func() error { return s.api.chat(s.ctx, "other", "other") })
 	s.waitFor("it gives up the pause", func() bool { return !s.ledgerEntry("hybrid").Pauses })
 	open()
