@@ -37,6 +37,15 @@ func TestOnlyOneModelGivesWayAtATime(t *testing.T) {
 	unittest.Equal(t, "models that wait for a start", count(w.s.sortedModels, func(m *model) bool { return m.standby() != nil }), 1)
 }
 
+func TestRolloutBeginsWhereRequestsAreLate(t *testing.T) {
+	w := playing(t, "a named; b named", "worker 1 awake=a; worker 2 awake=b")
+	for range 5 {
+		w.s.worker(2).devices[0].sloMisses.Add(w.now)
+	}
+	w.play(t, "models a named program=new\nb named program=new")
+	unittest.Equal(t, "a and b give way", []bool{w.s.models["a"].standby() != nil, w.s.models["b"].standby() != nil}, []bool{false, true})
+}
+
 func TestAdoptedSuccessorFindsItsPredecessor(t *testing.T) {
 	w := playing(t, "a sleeps program=new", "wait")
 	w.s.Step(w.now, event.WorkerUpdated{ID: 1, HostMiB: 1 << 20, DeviceMiB: 80 << 10, UsableGPUMiB: 78 << 10, Engines: []event.EngineObserved{
