@@ -140,27 +140,27 @@ func TestNeverWorseOverDays(t *testing.T) {
 	o := Objectives{TTFT: teamObjectives.TTFT, ITL: teamObjectives.ITL}
 	var losses []float64
 	var swapping, redrawn, knownLosses int
-	// These servers are short of RAM and have a slow disk. LRU with level 2 sleep is 2 to 5 points better there.
-	losesToLevel2 := []uint64{15, 17, 24}
 	for seed := first; len(losses) < n; seed++ {
 		rng := rand.New(rand.NewPCG(seed, 54))
 		d, best, mustSwap, others := drawWithOpponent(rng, seed, o)
 		p := d.pool(rng, o)
 		v := watchInvariants(p)
 		s := p.run()
-		judge(t, seed, violations(v.violation, moreFailures(s.Failed, d.opponentFailed)), d)
 		if s.Overcommits > 0 && d.sizeError != 0 {
 			t.Logf("seed %d is exempt: with wrong sizes, engines exceeded the usable memory %d times", seed, s.Overcommits)
 		}
 		if s.EndedEarly || s.Overcommits > 0 && d.sizeError == 0 {
 			t.Errorf("seed %d: stuck: %t; out of memory %d times: %v", seed, s.EndedEarly, s.Overcommits, d)
 		}
-		if best-s.ClientSLO.Good > 0.02 {
+		var knownLoss string // One server in twenty may lose without being listed.
+		if loss := best - s.ClientSLO.Good; loss > 0.02 {
 			t.Logf("seed %d: %.1f %% good against %.1f %%, %d failed: %v", seed, 100*s.ClientSLO.Good, 100*best, s.Failed, d)
-			if slices.Contains(losesToLevel2, seed) {
+			if _, listed := knownFailure(t, seed); listed {
+				knownLoss = fmt.Sprintf("good requests are behind the opponent's: %.1f points", 100*loss)
 				knownLosses++
 			}
 		}
+		judge(t, seed, violations(v.violation, moreFailures(s.Failed, d.opponentFailed), knownLoss), d)
 		if mustSwap {
 			swapping++
 		}

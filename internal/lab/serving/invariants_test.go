@@ -110,16 +110,23 @@ func (v *invariants) checkStop(now work.Time, e *simEngine, why event.Reason) st
 	return ""
 }
 
-// judge fails the test if a seed has a violation that is not in the list of known failures, or lacks one that is. A known
-// failure must be the same to the request, except on a machine that computes differently, where its kind must be.
-func judge(t *testing.T, seed uint64, violation string, story any) {
+// knownFailure looks up a seed of this test in the list of known failures.
+func knownFailure(t *testing.T, seed uint64) (known string, listed bool) {
 	t.Helper()
 	list, err := os.ReadFile("testdata/known-failures.txt")
 	if err != nil {
 		t.Fatal(err)
 	}
-	_, known, listed := strings.Cut(string(list), fmt.Sprintf("\n%s %d ", t.Name(), seed))
+	_, known, listed = strings.Cut(string(list), fmt.Sprintf("\n%s %d ", t.Name(), seed))
 	known, _, _ = strings.Cut(known, "\n")
+	return known, listed
+}
+
+// judge fails the test if a seed has a violation that is not in the list of known failures, or lacks one that is. A known
+// failure must be the same to the request, except on a machine that computes differently, where its kind must be.
+func judge(t *testing.T, seed uint64, violation string, story any) {
+	t.Helper()
+	known, listed := knownFailure(t, seed)
 	kind, _, _ := strings.Cut(known, ":")
 	isExact := !listed || readRecording(t, scoreboardFile).floatingPoint == floatingPoint()
 	switch {
