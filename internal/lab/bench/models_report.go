@@ -26,7 +26,7 @@ func modelsNotes() []string {
 			"they reuse one engine on each GPU and wake any model anywhere, which stock engines cannot do. " +
 			"Three in eight of Aegaeon's GPUs do prefill; in the active scenarios those are not counted",
 		"in the active, switch, no-pause, market and night scenarios, hosts have 2 TiB for eight GPUs, and engines are started and their pauses checked before the first request",
-		"the bound is for every token on time, with free switches and one step for all overlapping requests of a model. " +
+		"the bound is for every token on time. It assumes that a swap takes no time, and that all overlapping requests of a model share each step. " +
 			"At 90 % attainment a policy can come below it. For good requests the longest 5 % of the answers are left out",
 		"the saving is over dedicated GPUs for the replicas that the load needs (gpu_for_each); a model that is busy all day saves nothing",
 	}
