@@ -8,6 +8,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 
@@ -22,17 +23,16 @@ import (
 // remove one. internal/cli/*/aliases.go and internal/server/api/aliases.go keep the old ones working.
 func TestSurface(t *testing.T) {
 	t.Parallel()
+	now := currentSurfaces{byCommands: map[string][]string{}}
 	eachRelease(t, func(t *testing.T, commit string) {
 		promised := readSurface(t, commit)
 		if os.Geteuid() != 0 { // Only a server that is root runs a task as a user, and then names that user.
 			promised = slices.DeleteFunc(promised, func(name string) bool { return strings.HasPrefix(name, "json ") && strings.HasSuffix(name, ".user") })
 		}
-		in := newInstallation(t, t.TempDir())
-		in.serve(harness.Binary(t))
-		now := slices.Concat(commandSurface(commandTree(), "gpupool", true), in.servedSurface("../../.."), in.jsonSurface(func(command string) bool {
-			return slices.ContainsFunc(promised, func(name string) bool { return strings.HasPrefix(name, "json "+command+": ") })
-		}))
-		for _, name := range missing(promised, now) {
+		commands := slices.DeleteFunc(strings.Split(jsonCommands, "\n"), func(command string) bool {
+			return !slices.ContainsFunc(promised, func(name string) bool { return strings.HasPrefix(name, "json "+command+": ") })
+		})
+		for _, name := range missing(promised, now.with(t, commands)) {
 			t.Errorf("release %s has this, and it is gone: %s", commit, name)
 		}
 		counts := map[string]int{}
@@ -41,6 +41,27 @@ func TestSurface(t *testing.T) {
 		}
 		t.Log(counts)
 	})
+}
+
+// currentSurfaces collects this tree's surface once for each list of commands. Releases with other lists cannot share a
+// server, because each command sees what the earlier ones have changed.
+type currentSurfaces struct {
+	mu         sync.Mutex
+	byCommands map[string][]string
+}
+
+func (c *currentSurfaces) with(t *testing.T, commands []string) []string {
+	t.Helper()
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	key := strings.Join(commands, "\n")
+	if c.byCommands[key] == nil {
+		in := newInstallation(t, t.TempDir())
+		in.serve(harness.Binary(t))
+		wanted := func(command string) bool { return slices.Contains(commands, command) }
+		c.byCommands[key] = slices.Concat(commandSurface(commandTree(), "gpupool", true), in.servedSurface("../../.."), in.jsonSurface(wanted))
+	}
+	return slices.Clone(c.byCommands[key])
 }
 
 // TestSurfaceNoticesRemovedFlag is the mutation test of TestSurface.
