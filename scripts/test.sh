@@ -31,7 +31,7 @@ export GORACE=atexit_sleep_ms=0 # else each program of a test sleeps a second at
 if [[ $(go env CGO_ENABLED) != 1 ]] || ! command -v "$(go env CC)" >/dev/null; then
   race= && echo "Without a C compiler there is no race detector, and no test of NVIDIA GPUs."
 fi
-longest='/(e2e/(auth|local|models|monitoring|notebooks|recovery|slurm|upgrade)|server/(web|api)|runner/(podman|process)|driver/nvidia|journal/redis|models/(worker|openai))$' # they begin first
+longest='/(e2e/(auth|local|models|monitoring|notebooks|recovery|slurm|upgrade)|server/(web|api)|runner/(podman|process)|driver/nvidia|core/engine|journal/redis|models/(worker|openai))$' # they begin first
 packages=$(grep -E "$longest" <<<"$packages"; grep -vE "$longest" <<<"$packages") || true
 watched=
 if [[ -z $short ]]; then watched=$(concurrent <<<"$packages"); fi
