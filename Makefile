@@ -59,6 +59,7 @@ test-long: setup-long ## run race, property-based, fault, failover and browser t
 lint: setup ## golangci-lint (with go vet), ruff, mypy, eslint, and the architecture tests
 	@$(TOOL) golangci-lint run --allow-parallel-runners ./... ./testdata/nvml
 	@./scripts/lint-scripts.sh
+	@./scripts/compile-without-cgo.sh
 	@go test -timeout 60m ./internal/archtest # CI runs this at the lowest priority
 
 .PHONY: bench
