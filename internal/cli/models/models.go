@@ -251,19 +251,32 @@ func showModel(w io.Writer, m apitype.Model, recent []apitype.ModelRequest) {
 	}
 
 	for _, c := range m.Copies {
-		text := fmt.Sprintf("%s in task %d on %s", c.State, c.Task, c.Host)
-		if c.Version != "" {
-			text += ", version " + c.Version
-		}
-		if c.Changes != "" {
-			text += ", changing to " + c.Changes
-		}
-		if c.Why != "" {
-			text += ": " + c.Why
-		}
-		rows = append(rows, []string{"Replica", text})
+		rows = append(rows, []string{"Replica", replicaText(c)})
 	}
+	rows = append(rows, tenantRows(m)...)
+	rows = append(rows, []string{"Added", time.Unix(m.Created, 0).Format("2006-01-02 15:04")})
+	for _, t := range m.Transitions {
+		rows = append(rows, []string{"Transition", fmt.Sprintf("%s %s (%s)", t.At.Local().Format("01-02 15:04:05"), t.Phase, t.Why())})
+	}
+	format.Table(w, nil, rows)
+}
 
+func replicaText(c apitype.ModelCopy) string {
+	text := fmt.Sprintf("%s in task %d on %s", c.State, c.Task, c.Host)
+	if c.Version != "" {
+		text += ", version " + c.Version
+	}
+	if c.Changes != "" {
+		text += ", changing to " + c.Changes
+	}
+	if c.Why != "" {
+		text += ": " + c.Why
+	}
+	return text
+}
+
+// tenantRows lists each tenant's requests, followed by the share of all that were good.
+func tenantRows(m apitype.Model) (rows [][]string) {
 	var withinSLO, evaluated int64
 	for _, u := range m.Usage {
 		rows = append(rows, []string{
@@ -280,11 +293,7 @@ func showModel(w io.Writer, m apitype.Model, recent []apitype.ModelRequest) {
 				100*float64(withinSLO)/float64(evaluated), evaluated),
 		})
 	}
-	rows = append(rows, []string{"Added", time.Unix(m.Created, 0).Format("2006-01-02 15:04")})
-	for _, t := range m.Transitions {
-		rows = append(rows, []string{"Transition", fmt.Sprintf("%s %s (%s)", t.At.Local().Format("01-02 15:04:05"), t.Phase, t.Why())})
-	}
-	format.Table(w, nil, rows)
+	return rows
 }
 
 // shellWord quotes a word so that it can be pasted into a shell, which would otherwise expand $PORT.

@@ -70,13 +70,7 @@ func (l *workerLink) applyReport(r protocol.Report) {
 	}
 	l.finishInherited(r)
 	for _, s := range r.Engines {
-		l.forwardProbe(s, statusOf(before, s.ReplicaName).Probed)
-		if s.PauseCheck != statusOf(before, s.ReplicaName).PauseCheck { // The scheduler may have heard of no change.
-			l.publishLearnedMemory(event.EngineObserved{EngineName: s.ReplicaName})
-		}
-		if s.Stalled != statusOf(before, s.ReplicaName).Stalled {
-			l.e.step(event.StartStalled{Worker: l.workerID(), EngineName: s.ReplicaName, Stalled: s.Stalled})
-		}
+		l.forwardChecks(s, statusOf(before, s.ReplicaName))
 	}
 
 	// A ticket is a client's request. Those dispatched to this worker can proceed if their engine is now ready.
@@ -84,6 +78,17 @@ func (l *workerLink) applyReport(r protocol.Report) {
 		if t.worker == l {
 			t.deliver()
 		}
+	}
+}
+
+// forwardChecks passes on what has changed in an engine's probe, its pause check and the progress of its start.
+func (l *workerLink) forwardChecks(s, before protocol.Status) {
+	l.forwardProbe(s, before.Probed)
+	if s.PauseCheck != before.PauseCheck { // The scheduler may have heard of no change.
+		l.publishLearnedMemory(event.EngineObserved{EngineName: s.ReplicaName})
+	}
+	if s.Stalled != before.Stalled {
+		l.e.step(event.StartStalled{Worker: l.workerID(), EngineName: s.ReplicaName, Stalled: s.Stalled})
 	}
 }
 

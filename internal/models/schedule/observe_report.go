@@ -71,27 +71,7 @@ func (s *Scheduler) completeChange(e *engine, ev event.EngineObserved) {
 		e.offloadMiB = ev.OffloadMiB
 	}
 
-	// Learn how long this kind of change takes.
-	switch {
-	case ev.Suspended || e.retired(): // Its duration does not predict future changes.
-	case started && ev.State == phase.Awake:
-		updateAverage(&m.times.Start, ev.Took)
-		updateAverage(&m.class.meanStartDuration, ev.Took)
-	case e.Phase() == phase.Reloading:
-		updateAverage(&m.times.Reload, ev.Took)
-	case e.readsDisk():
-		machine := e.worker.hostMemory.machine
-		updateAverage(e.reloadPerGiB(), min(ev.Took, s.now.Sub(machine.reloadedAt))<<10/time.Duration(max(m.Memory.WeightsMiB, 1))) // It may have queued behind the last.
-		machine.reloadedAt = s.now
-	case e.onDisk():
-	case ev.State == phase.Awake:
-		updateAverage(&m.times.Wake, ev.Took)
-	case e.hasCopy:
-		updateAverage(&m.times.Sleep, ev.Took)
-	default:
-		updateAverage(&m.times.FirstSleep, ev.Took)
-	}
-
+	s.learnDuration(e, ev, started)
 	s.transition(e, phase.Of(ev.State, "", ev.Suspended), e.reason)
 	if ev.Suspended {
 		return
@@ -117,6 +97,30 @@ func (s *Scheduler) completeChange(e *engine, ev event.EngineObserved) {
 		s.takeOver(e)
 	}
 	s.endMove(e.arrival, abandoned) // Unless it has just taken over, it is no longer wanted for that.
+}
+
+// learnDuration updates the average for the kind of change that has just ended. Call it before the engine's phase changes.
+func (s *Scheduler) learnDuration(e *engine, ev event.EngineObserved, started bool) {
+	m := e.model
+	switch {
+	case ev.Suspended || e.retired(): // Its duration does not predict future changes.
+	case started && ev.State == phase.Awake:
+		updateAverage(&m.times.Start, ev.Took)
+		updateAverage(&m.class.meanStartDuration, ev.Took)
+	case e.Phase() == phase.Reloading:
+		updateAverage(&m.times.Reload, ev.Took)
+	case e.readsDisk():
+		machine := e.worker.hostMemory.machine
+		updateAverage(e.reloadPerGiB(), min(ev.Took, s.now.Sub(machine.reloadedAt))<<10/time.Duration(max(m.Memory.WeightsMiB, 1))) // It may have queued behind the last.
+		machine.reloadedAt = s.now
+	case e.onDisk():
+	case ev.State == phase.Awake:
+		updateAverage(&m.times.Wake, ev.Took)
+	case e.hasCopy:
+		updateAverage(&m.times.Sleep, ev.Took)
+	default:
+		updateAverage(&m.times.FirstSleep, ev.Took)
+	}
 }
 
 // applyMeasurements updates an engine's accounted memory, and its model's estimates, from a worker's report. The engine

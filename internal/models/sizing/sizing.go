@@ -36,7 +36,6 @@ func (in Input) Estimate(deviceMiB int64) cost.Model {
 		o.KVTokens = in.Files.ContextTokens
 	}
 	kv := in.Files.KV
-	setup := in.kvSetup(deviceMiB)
 	m := cost.Model{
 		CanSetKVSize:          in.Kind.CanSetKVSize,
 		Python:                in.Kind.Python,
@@ -65,31 +64,10 @@ func (in Input) Estimate(deviceMiB int64) cost.Model {
 		m.NoKV = kv.None()
 		m.StateKiB = kv.StateBlockBytes() >> 10 / int64(max(o.TensorParallel, 1))
 		m.MinKVMiB = m.StateKiB * int64(o.CacheBlocks) >> 10
-		m.KVBytesPerToken = in.kvBytes(setup, cost.TypicalRequestTokens) / cost.TypicalRequestTokens
+		m.KVBytesPerToken = in.kvBytes(in.kvSetup(deviceMiB), cost.TypicalRequestTokens) / cost.TypicalRequestTokens
 		m.ContextTokens = cmp.Or(o.ContextTokens, in.Files.ContextTokens)
 	}
-	switch {
-	case o.KVTokens > 0 && m.UserKVMiB == 0: // The command gives the size of the cache in tokens.
-		m.ContextTokens, m.ContextBytes = o.KVTokens, in.kvBytes(setup, o.KVTokens)
-		m.UserKVMiB = max(m.FullContextKVMiB(), 1)
-	case in.Kind.SharedContext: // llama.cpp: a cache beyond one full context per request is useless.
-		// Take the cost of one more token at a length beyond any sliding window.
-		perToken := in.kvBytes(setup, 1<<20+1) - in.kvBytes(setup, 1<<20)
-		m.KVBytesPerToken = cmp.Or(perToken, m.KVBytesPerToken)
-		// Sliding windows and recurrent states have a fixed size, so count them with the weights.
-		m.WeightsMiB += max(in.kvBytes(setup, m.ContextTokens)-m.KVBytesPerToken*int64(m.ContextTokens), 0) >> 20
-		m.MaxTokens = m.ContextTokens * max(in.Parallel, 1)
-		m.ContextTokens = min(m.ContextTokens, minSharedContext)
-	case kv.Unknown != "": // Unknown names a feature of the model whose KV cache cannot be sized.
-		m.ContextTokens = min(m.ContextTokens, unknownContext)
-	default:
-		m.ContextBytes = in.kvBytes(setup, m.ContextTokens)
-		// AutoContext means that the engine shortens its context until it fits.
-		for o.AutoContext && deviceMiB > 0 && !m.Fits(deviceMiB) && m.ContextTokens > minUsefulContext {
-			m.ContextTokens = max(m.ContextTokens/2, minUsefulContext)
-			m.ContextBytes = in.kvBytes(setup, m.ContextTokens)
-		}
-	}
+	in.sizeContext(&m, o.KVTokens, deviceMiB)
 
 	if in.Kind.MustFitGPU && !o.EstimateUnreliable && m.WeightsMiB > 0 {
 		m.LeastMiB = m.WeightsMiB/int64(max(m.Devices, 1)) + cmp.Or(m.UserKVMiB, in.LeastKVMiB()) + cost.CUDAContextMiB
@@ -100,6 +78,33 @@ func (in Input) Estimate(deviceMiB int64) cost.Model {
 		m.FailsWhenKVFull = !o.SplitContext // A full cache fails all running requests, unless each has its own part.
 	}
 	return m
+}
+
+// sizeContext sets the context that the KV cache of m must hold. kvTokens is 0 unless the command fixes that cache's size.
+func (in Input) sizeContext(m *cost.Model, kvTokens int, deviceMiB int64) {
+	setup := in.kvSetup(deviceMiB)
+	switch {
+	case kvTokens > 0 && m.UserKVMiB == 0:
+		m.ContextTokens, m.ContextBytes = kvTokens, in.kvBytes(setup, kvTokens)
+		m.UserKVMiB = max(m.FullContextKVMiB(), 1)
+	case in.Kind.SharedContext: // llama.cpp: a cache beyond one full context per request is useless.
+		// Take the cost of one more token at a length beyond any sliding window.
+		perToken := in.kvBytes(setup, 1<<20+1) - in.kvBytes(setup, 1<<20)
+		m.KVBytesPerToken = cmp.Or(perToken, m.KVBytesPerToken)
+		// Sliding windows and recurrent states have a fixed size, so count them with the weights.
+		m.WeightsMiB += max(in.kvBytes(setup, m.ContextTokens)-m.KVBytesPerToken*int64(m.ContextTokens), 0) >> 20
+		m.MaxTokens = m.ContextTokens * max(in.Parallel, 1)
+		m.ContextTokens = min(m.ContextTokens, minSharedContext)
+	case in.Files.KV.Unknown != "": // Unknown names a feature of the model whose KV cache cannot be sized.
+		m.ContextTokens = min(m.ContextTokens, unknownContext)
+	default:
+		m.ContextBytes = in.kvBytes(setup, m.ContextTokens)
+		// AutoContext means that the engine shortens its context until it fits.
+		for in.Options.AutoContext && deviceMiB > 0 && !m.Fits(deviceMiB) && m.ContextTokens > minUsefulContext {
+			m.ContextTokens = max(m.ContextTokens/2, minUsefulContext)
+			m.ContextBytes = in.kvBytes(setup, m.ContextTokens)
+		}
+	}
 }
 
 // LeastKVMiB is a lower bound on the KV cache per GPU that the engine needs to start, or 0 if there is none.

@@ -101,29 +101,34 @@ func (w *worker) start(r *replica) {
 			"upgrade vLLM to keep more models asleep")
 	}
 
-	// The server must know which API key the engine expects. That is normally the model's own key. But if the engine
-	// was meant to take over another model's process and had to be started instead, it was given that model's key.
-	// StartedAs then names that model.
-	model := event.ModelOf(e.ReplicaName)
-	if owner := w.keyOwners[e.APIKey]; owner != "" && owner != model {
+	w.recordKeyOwner(r)
+	go w.watchExit(p)
+	w.resumeAndAwaitReady(r)
+}
+
+// recordKeyOwner lets the server know which API key a new engine expects. That is normally the model's own key. But if
+// the engine was meant to take over another model's process and had to be started instead, it was given that model's
+// key. StartedAs then names that model.
+func (w *worker) recordKeyOwner(r *replica) {
+	model := event.ModelOf(r.spec.ReplicaName)
+	if owner := w.keyOwners[r.spec.APIKey]; owner != "" && owner != model {
 		r.StartedAs = owner
 	} else {
-		w.keyOwners[e.APIKey] = model
+		w.keyOwners[r.spec.APIKey] = model
 	}
+}
 
-	// Treat an exit as a failure, unless the engine is being stopped. Another replica may have taken the process over
-	// by then, so look up its current owner.
-	go func() {
-		<-p.exited
-		w.runInLoop(func() {
-			for _, owner := range w.replicas { // map order is irrelevant: one owns it
-				if owner.process == p && owner.ChangingTo != phase.Cold {
-					w.handleFailure(owner, p.exitError())
-				}
+// watchExit treats the exit of p as a failure, unless the engine is being stopped. Another replica may have taken the
+// process over by then, so it looks up the current owner.
+func (w *worker) watchExit(p *process) {
+	<-p.exited
+	w.runInLoop(func() {
+		for _, owner := range w.replicas { // map order is irrelevant: one owns it
+			if owner.process == p && owner.ChangingTo != phase.Cold {
+				w.handleFailure(owner, p.exitError())
 			}
-		})
-	}()
-	w.resumeAndAwaitReady(r)
+		}
+	})
 }
 
 // profilesMemory reports whether an engine sizes its KV cache by how its GPUs' free memory falls during its start. It
@@ -204,14 +209,7 @@ func (w *worker) resumeAndAwaitReady(r *replica) {
 			r.Took += r.attempt.elapsedBeforeSuspend
 			r.Port = p.servingPort()
 			r.ready = true
-			r.abilities = abilities
-			// Only generation is known to resume. A sleep erases the query that a late-interaction reranker has cached, and
-			// its remaining documents then crash vLLM (v1/pool/late_interaction_runner.py).
-			r.abilities.CanSleepMidRequest = abilities.CanSleepMidRequest && !answer.RefusedText
-			if abilities.StockSleep != "" {
-				r.abilities.StockSleep = cmp.Or(w.copyOnceFailure(e), abilities.StockSleep)
-				p.output.note("using the stock sleep, because %s", r.abilities.StockSleep)
-			}
+			r.abilities = w.usableAbilities(p, e, abilities, answer)
 			r.weightsMiB = weightsMiB
 			r.StartSuspended = false
 			r.attempt = attempt{}
@@ -220,6 +218,18 @@ func (w *worker) resumeAndAwaitReady(r *replica) {
 			p.output.clearFailureLines()
 		},
 	})
+}
+
+// usableAbilities corrects what a new engine reports about its sleep, from its first answer and from earlier failures.
+func (w *worker) usableAbilities(p *process, e protocol.Engine, abilities engine.Abilities, answer engine.Answer) engine.Abilities {
+	// Only generation is known to resume. A sleep erases the query that a late-interaction reranker has cached, and
+	// its remaining documents then crash vLLM (v1/pool/late_interaction_runner.py).
+	abilities.CanSleepMidRequest = abilities.CanSleepMidRequest && !answer.RefusedText
+	if abilities.StockSleep != "" {
+		abilities.StockSleep = cmp.Or(w.copyOnceFailure(e), abilities.StockSleep)
+		p.output.note("using the stock sleep, because %s", abilities.StockSleep)
+	}
+	return abilities
 }
 
 // suspendStart freezes an engine that is starting. It keeps the GPU memory that it has taken so far.

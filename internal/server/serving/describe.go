@@ -63,23 +63,9 @@ func (rs *resolver) resolve(def catalog.Model, base *resolvedModel) (resolved *r
 		return resolved, rs.resolveAdapter(resolved, base)
 	}
 
-	resolved.Engine = cmp.Or(def.Engine, engine.Detect(def.Command))
-	resolved.EngineAPIKey = def.Key
-	// A model without a revision was stored by a release that did not detect the kind of engine. Its engines may still
-	// be running, so it keeps the generic kind "command".
-	// The same goes for a container that was stored before engines were detected in those.
-	if def.Revision == "" || !def.ReadsWrappers && engine.FindContainer(def.Command) != nil {
-		resolved.Engine = cmp.Or(def.Engine, "command")
+	if err := resolved.chooseEngine(def); err != nil {
+		return nil, err
 	}
-	if resolved.kind, err = engine.Find(resolved.Engine); err != nil {
-		return nil, work.Invalidf("%s", err)
-	}
-	if def.FP8 {
-		if resolved.Command, err = resolved.kind.WithFP8(def.Command); err != nil {
-			return nil, invalidModel(def.Name, err)
-		}
-	}
-
 	container, err := rs.resolveContainer(resolved)
 	if err != nil {
 		return nil, err
@@ -117,27 +103,55 @@ func (rs *resolver) resolve(def catalog.Model, base *resolvedModel) (resolved *r
 		Template: rs.templateDigest(),
 	})
 
-	if rs.runsDirectlyOnServerHost(resolved.Class) {
-		resolved.Download = rs.downloadOf(given.Definition)
-	}
-	resolved.files.err = modelfile.ErrNotLocal
-	switch {
-	case given.LacksCommand():
-		resolved.Unprepared, resolved.UnreadyReason = true, "its files are not ready: gpupool models show says why"
-	case resolved.options.Source != "" && rs.runsDirectlyOnServerHost(resolved.Class):
-		rs.loadFileMetadata(resolved, resolved) // A model that is not an adapter is its own base.
-	case given.IsPrepared() && def.Prepared.Files.Path != "":
-		resolved.files, resolved.FilesOn = fileMetadata{Files: inspect.Files{Info: def.Prepared.Files}}, def.Prepared.Hosts
-	}
-	if given.IsPrepared() && def.Source != "" {
-		resolved.ParserNote = def.Prepared.ParserNote
-		// An earlier release may have chosen its command without a size for its cache. That command need not fit the size that
-		// this one computes, so the engine's figures go on deciding.
-		resolved.files.KV.Unknown = cmp.Or(resolved.files.KV.Unknown, def.Prepared.Files.KV.Unknown)
-	}
+	rs.resolveFiles(resolved, given)
 	resolved.BOS = resolved.files.BOS
 	resolved.ContextLength = cmp.Or(def.ContextLength, resolved.contextTokens())
 	return resolved, nil
+}
+
+// chooseEngine determines the kind of engine, and adds that engine's flags for FP8 if the definition asks for it.
+func (rm *resolvedModel) chooseEngine(def catalog.Model) (err error) {
+	rm.Engine = cmp.Or(def.Engine, engine.Detect(def.Command))
+	rm.EngineAPIKey = def.Key
+	// A model without a revision was stored by a release that did not detect the kind of engine. Its engines may still
+	// be running, so it keeps the generic kind "command".
+	// The same goes for a container that was stored before engines were detected in those.
+	if def.Revision == "" || !def.ReadsWrappers && engine.FindContainer(def.Command) != nil {
+		rm.Engine = cmp.Or(def.Engine, "command")
+	}
+	if rm.kind, err = engine.Find(rm.Engine); err != nil {
+		return work.Invalidf("%s", err)
+	}
+	if def.FP8 {
+		if rm.Command, err = rm.kind.WithFP8(def.Command); err != nil {
+			return invalidModel(def.Name, err)
+		}
+	}
+	return nil
+}
+
+// resolveFiles takes the metadata from the model's files if they are on this host, and otherwise from their preparation.
+// given is the definition before its command was filled in.
+func (rs *resolver) resolveFiles(rm *resolvedModel, given catalog.Model) {
+	def := rm.stored
+	if rs.runsDirectlyOnServerHost(rm.Class) {
+		rm.Download = rs.downloadOf(given.Definition)
+	}
+	rm.files.err = modelfile.ErrNotLocal
+	switch {
+	case given.LacksCommand():
+		rm.Unprepared, rm.UnreadyReason = true, "its files are not ready: gpupool models show says why"
+	case rm.options.Source != "" && rs.runsDirectlyOnServerHost(rm.Class):
+		rs.loadFileMetadata(rm, rm) // A model that is not an adapter is its own base.
+	case given.IsPrepared() && def.Prepared.Files.Path != "":
+		rm.files, rm.FilesOn = fileMetadata{Files: inspect.Files{Info: def.Prepared.Files}}, def.Prepared.Hosts
+	}
+	if given.IsPrepared() && def.Source != "" {
+		rm.ParserNote = def.Prepared.ParserNote
+		// An earlier release may have chosen its command without a size for its cache. That command need not fit the size that
+		// this one computes, so the engine's figures go on deciding.
+		rm.files.KV.Unknown = cmp.Or(rm.files.KV.Unknown, def.Prepared.Files.KV.Unknown)
+	}
 }
 
 // loadFileMetadata fills in a model's file metadata. If that is not cached, it starts a background read and marks the

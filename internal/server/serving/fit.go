@@ -185,6 +185,12 @@ func (s *Serving) fit(rm *resolvedModel, all []*resolvedModel) *apitype.ModelFit
 
 	fit.Warnings = slices.Concat(fit.Warnings, rm.warnings(rm.largestDevice, rm.largestDevice.size(rm.Memory)),
 		s.coldStartWarnings(rm.Class.Pool, all), s.pinWarnings(rm, all), rm.unloadWarnings(all))
+	s.addSize(fit, rm, all)
+	return fit
+}
+
+// addSize adds the memory that a model takes awake and asleep, and which models fit beside it.
+func (s *Serving) addSize(fit *apitype.ModelFit, rm *resolvedModel, all []*resolvedModel) {
 	dev := cmp.Or(s.devices(rm.Class)...) // The first is the smallest, which the pool prefers.
 	if rm.spread.Count > 0 {
 		dev = rm.largestDevice
@@ -195,7 +201,7 @@ func (s *Serving) fit(rm *resolvedModel, all []*resolvedModel) *apitype.ModelFit
 		rm.Memory.BaseMiB() == 0 && rm.Memory.UserGPUMemoryFraction == 0 { // no file, measurement or flag gives its size
 		fit.Brief = "Its size is not known yet. It is measured at its first start, for which only pinned models stay on its GPU."
 		fit.Summary = fit.Brief + learnedText(rm.learnedMemory)
-		return fit
+		return
 	}
 
 	fit.AwakeMiB = size.AwakeMiB
@@ -229,7 +235,6 @@ func (s *Serving) fit(rm *resolvedModel, all []*resolvedModel) *apitype.ModelFit
 		fit.Summary += fmt.Sprintf(" The KV cache that it needs is unknown (its configuration has %s): its engine will say if this is too little.", why)
 	}
 	fit.Summary += learnedText(rm.learnedMemory)
-	return fit
 }
 
 // kvText describes the KV cache's share of an awake engine's memory.
