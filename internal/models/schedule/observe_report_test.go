@@ -48,6 +48,26 @@ func TestLongestContextStartsBesideASleeper(t *testing.T) {
 	unittest.Equal(t, "smallest KV cache", e.kvMiB, m.RequiredKVMiB())
 }
 
+func TestFirstStartMayUseTheHeadroomThatTheDriverTook(t *testing.T) {
+	const deviceMiB = 24564
+	for name, c := range map[string]struct {
+		takenMiB, failedInMiB int64
+		fits                  bool
+	}{
+		"beside the driver":      {takenMiB: 346, fits: true},
+		"beside another program": {takenMiB: 4000},
+		"after a failure":        {takenMiB: 346, failedInMiB: 1000},
+	} {
+		w := &worker{WorkerUpdated: event.WorkerUpdated{DeviceMiB: deviceMiB, UsableGPUMiB: cost.Usable(deviceMiB - c.takenMiB)}}
+		m := newModel(event.Model{Memory: cost.Model{CanSetKVSize: true, WeightsMiB: 4000, UserKVMiB: 1000}})
+		m.failedInMiB = c.failedInMiB
+		e := defaultEngine(slot{worker: w}, m)
+		roomMiB := e.plannedSize().AwakeMiB - 300
+		e.shrinkTo(roomMiB)
+		unittest.Equal(t, name, e.awakeMiB <= roomMiB, c.fits)
+	}
+}
+
 func TestPreemptionIsTheReasonForItsWorkersStops(t *testing.T) {
 	w := playing(t, "a sleeps; b sleeps", "worker 1 awake=a asleep=b; ask a 1; leave 1 in=30s")
 	for _, e := range slices.Clone(w.s.worker(1).engines) {

@@ -1,6 +1,8 @@
 package serving
 
 import (
+	"os"
+	"path/filepath"
 	"testing"
 
 	"github.com/gpupool/gpupool/client/apitype"
@@ -21,6 +23,22 @@ func TestPinThatShutsOthersOutIsAnnounced(t *testing.T) {
 	unittest.Contains(t, "the other", s.Fit("coder").Warnings, "beside the pinned main")
 	must(t, s.Put(t.Context(), model("coder", "", true), nil))
 	unittest.Contains(t, "a second pin", s.Fit("coder").Warnings, "beside the pinned main")
+}
+
+func TestLlamaCppMakesDoBesideAPin(t *testing.T) {
+	large := func(name string) apitype.ModelSpec {
+		program := filepath.Join(t.TempDir(), "llama-server")
+		must(t, os.WriteFile(program, []byte("#!/bin/sh\n"), 0o700))
+		weights := modelfiletest.WriteLoadableGGUF(t, filepath.Join(t.TempDir(), "m.gguf"), 50<<10, 0)
+		return apitype.ModelSpec{Name: name, Command: []string{program, "-m", weights, "--port", "$PORT"}}
+	}
+	pinned, other := large("p"), large("m")
+	pinned.Pinned = true
+	s := servingWith(t, pinned, other)
+	unittest.Equal(t, "the pin's warnings", s.Fit("p").Warnings, nil)
+	other.Pinned = true
+	must(t, s.Put(t.Context(), other, nil))
+	unittest.Contains(t, "a second pin", s.Fit("m").Warnings, "beside the pinned p")
 }
 
 func TestCopiesDefaultToTheirMinimum(t *testing.T) {

@@ -39,7 +39,11 @@ func fortyModels(p *pool) []byte {
 		report.Models.Days = append(report.Models.Days, apitype.ModelSavings{Day: activity.Now.AddDate(0, 0, i-40).Format(time.DateOnly),
 			Hours: 1, HeldHours: float64(1 + i/9), StaticHours: float64(1 + i/3), DedicatedHours: float64(1 + i)})
 	}
-	answers, err := json.Marshal(map[string]any{"/v1/models": list, "/v1/model-activity": activity, "/v1/report": report})
+	answers, err := json.Marshal(map[string]any{
+		"/v1/models": list, "/v1/model-activity": activity, "/v1/report": report,
+		"/v1/models/embed":         apitype.Model{ID: "embed", Kind: "embedding", State: "awake", Copies: []apitype.ModelCopy{}},
+		"/v1/models/embed/running": map[string]any{"items": []apitype.RunningRequest{{Key: "k", Tenant: "ann", Prompt: 20}}},
+	})
 	ok(p.t, err)
 	return answers
 }
@@ -67,6 +71,9 @@ func TestModelTimeline(t *testing.T) {
 		check("forty", "GPU 4", markupName, "87.5 %", "42 %", "11.5 s / 11.5 s", "queue 9.0 s", "prefill 500 ms")
 		b.visit("/keys")
 		check("example", p.url+"/v1/chat/completions", `onerror='\''alert(\"1\")'\''>`)
+		b.visit("/models?model=embed")
+		b.sees(p.url + "/v1/embeddings")
+		b.sees("20 / –")
 		b.visit("/models?q=onerror")
 		b.until("document.querySelectorAll('.phases').length === 1 && document.querySelectorAll('.swaplane .swap:not(.faded)').length === 2 && !document.querySelector('main img')")
 		b.visit("/savings")
