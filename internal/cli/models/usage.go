@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"encoding/csv"
+	"errors"
 	"fmt"
 	"io"
 	"slices"
@@ -47,7 +48,8 @@ The format may be csv too.`,
 			}
 			list, err := api.ModelUsageBetween(ctx, from, to)
 			if err != nil && strings.Contains(err.Error(), "unknown query parameter") {
-				return fmt.Errorf("this server is too old to add up a period: upgrade it, or use the gpupool of its own release (%w)", err)
+				// An error that wraps the server's would be printed as the server's message alone.
+				return errors.New("this server is too old to add up a period: upgrade it, or use the gpupool of its own release")
 			}
 			if err != nil {
 				return err
