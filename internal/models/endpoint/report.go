@@ -3,6 +3,7 @@ package endpoint
 import (
 	"cmp"
 	"crypto/rand"
+	"fmt"
 	"maps"
 	"slices"
 	"time"
@@ -341,6 +342,6 @@ func (l *workerLink) explainFailure(s protocol.Status) string {
 	if l.report.RecoversStarts || !mayRecover {
 		return s.Failure
 	}
-	return s.Failure + " (Its worker is of an earlier release, and a new one may recover from this. " +
-		"To get one, unload all models of its GPU, and then restart this model.)"
+	return fmt.Sprintf("%s (Its worker, task %d, is of an earlier release, and a new one may recover from this. "+
+		"To get one, run gpupool gpus drain GPU --wait for its GPUs, uncordon them, and restart this model.)", s.Failure, l.Task)
 }

@@ -118,6 +118,7 @@ func TestOldWorkerIsNamedIfANewOneWouldRecover(t *testing.T) {
 	status := protocol.Status{Failure: "RuntimeError: Could not find nvcc"}
 	l := &workerLink{}
 	unittest.Contains(t, "an old worker", l.explainFailure(status), "of an earlier release")
+	unittest.Contains(t, "the remedy", l.explainFailure(status), "gpus drain GPU --wait")
 	unittest.Equal(t, "another failure", l.explainFailure(protocol.Status{Failure: "killed"}), "killed")
 	l.report.RecoversStarts = true
 	unittest.Equal(t, "a new worker", l.explainFailure(status), status.Failure)

@@ -89,7 +89,7 @@ func checkRestorable(ctx context.Context, c catalog.Captured, isServed bool, old
 		case slices.ContainsFunc(c.Texts, func(t engine.Text) bool { return t.Path == path }):
 			if oldWorker != 0 && now[path] != c.Stamps[path] {
 				return fmt.Errorf("%s has changed since then, and the worker in task %d is of an earlier release, which cannot run the kept copy: "+
-					"restore the file, or replace that worker with gpupool gpus drain and uncordon", path, oldWorker)
+					"restore the file, or replace that worker with gpupool gpus drain GPU --wait, followed by uncordon", path, oldWorker)
 			}
 		case now[path] == "":
 			return fmt.Errorf("%s is gone: restore it, or choose another revision from gpupool models history", path)
