@@ -136,7 +136,8 @@ func TestProcessesKeepSlices(t *testing.T) {
 	mustCarve(t, d, partOf(d, 1, d.mig(0, "1g.10gb", 0)))
 	mustCarve(t, d, partOf(d, 2, d.whole(1)))
 	gi := d.parts.get(ownerOf(1)).Slices[0].GI
-	m.inject(fmt.Sprintf("process 4001 0 %d 0 700 40", gi), "process 4002 1 - - 900 60")
+	// The driver reads a process's owner from /proc. These PIDs exceed Linux's limit of 2^22, so no other test's task has them.
+	m.inject(fmt.Sprintf("process 5000001 0 %d 0 700 40", gi), "process 5000002 1 - - 900 60")
 	for n := 1; n <= 2; n++ {
 		wantCode(t, d.Free(t.Context(), "one", ownerOf(n)), driver.ErrInUse)
 	}
