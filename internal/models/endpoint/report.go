@@ -343,5 +343,5 @@ func (l *workerLink) explainFailure(s protocol.Status) string {
 		return s.Failure
 	}
 	return fmt.Sprintf("%s (Its worker, task %d, is of an earlier release, and a new one may recover from this. "+
-		"To get one, run gpupool gpus drain GPU --wait for its GPUs, uncordon them, and restart this model.)", s.Failure, l.Task)
+		"To get one, run gpupool gpus drain GPU --wait for its GPUs, uncordon them, and restart this model.)", s.Failure, l.workerID())
 }

@@ -117,7 +117,8 @@ func TestWorkersBeforeVersion4IgnoreTexts(t *testing.T) {
 func TestOldWorkerIsNamedIfANewOneWouldRecover(t *testing.T) {
 	status := protocol.Status{Failure: "RuntimeError: Could not find nvcc"}
 	l := &workerLink{}
-	unittest.Contains(t, "an old worker", l.explainFailure(status), "of an earlier release")
+	l.ID.Task = 7
+	unittest.Contains(t, "an old worker", l.explainFailure(status), "task 7, is of an earlier release")
 	unittest.Contains(t, "the remedy", l.explainFailure(status), "gpus drain GPU --wait")
 	unittest.Equal(t, "another failure", l.explainFailure(protocol.Status{Failure: "killed"}), "killed")
 	l.report.RecoversStarts = true
