@@ -290,7 +290,8 @@ func testStopSendsSIGTERM(s *suite) {
 	id := s.startSleeper("trap 'exit 7' TERM")
 	s.stop(id, time.Hour, "")
 	s.expectExit(id, 7, "")
-	id = s.start("sleep 1000")
+	// The shell must not fork. dash blocks signals meanwhile, so its child could miss this one and outlast the test.
+	id = s.start("exec sleep 1000")
 	s.stop(id, time.Hour, "") // perhaps before it began
 	if x := s.wait(id); x.Code != 143 {
 		s.Fatalf("got %+v, want code 143", x)
