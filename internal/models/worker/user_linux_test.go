@@ -39,7 +39,7 @@ func TestEngineGetsOnlyItsOwnSecrets(t *testing.T) {
 }
 
 func TestWorkerUsesOnlyTheRightsOfAnEnginesUser(t *testing.T) {
-	hosttest.RequireRoot(t, "running engines as other users")
+	hosttest.RequireRoot(t, "run engines as other users")
 	private := t.TempDir()
 	weights := filepath.Join(private, "model.gguf")
 	if err := os.WriteFile(weights, make([]byte, 1<<20), 0o755); err != nil {

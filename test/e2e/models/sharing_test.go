@@ -94,7 +94,7 @@ func TestModelsWithOtherSecretsShareAWorker(t *testing.T) {
 }
 
 func TestModelsOfTwoUsersShareAWorker(t *testing.T) {
-	hosttest.RequireRoot(t, "running engines as other users")
+	hosttest.RequireRoot(t, "run engines as other users")
 	t.Parallel()
 	s := serveWithSecret(t, "54321:54321")
 	about, first := addProbe(t, s, "default", "id -u; echo $$", "--secret", "TOKEN")
