@@ -15,6 +15,7 @@ const (
 	recentResults = 7 * 24 * time.Hour // older tasks go before anyone's newer results
 	waiterGrace   = 10 * time.Second   // for a waiting client to read how its task ended
 	arrayGrace    = 24 * time.Hour     // to fetch the results of an array, which all go at once
+	unseenGrace   = 3 * 24 * time.Hour // to learn, even after a weekend, why tasks never ran
 )
 
 // endedGroup is what is purged as a whole: one task, or an array, whose result depends on every task.
@@ -24,6 +25,8 @@ type endedGroup struct {
 	size     int   // ended tasks
 	ran      bool  // some task may have left output
 	busy     bool  // some task still holds resources or has a pending webhook
+	unseen   bool  // it ended without running, and not because somebody cancelled it
+	allowed  bool  // it is within the allowance for unseen groups
 	chosen   bool
 }
 
@@ -47,6 +50,7 @@ func (tc *taskControl) enforceRetention() {
 	}
 	groups := tc.endedGroups()
 	excess := len(ended) - keep
+	tc.allowUnseen(groups)
 	tc.choosePurged(groups, excess)
 
 	tc.postponed = postponedPurge{until: never}
@@ -88,10 +92,29 @@ func (tc *taskControl) endedGroups() []*endedGroup {
 		}
 		g.size++
 		g.ran = g.ran || t.StartedAt != 0
+		g.unseen = !g.ran && (g.unseen || t.Reason.Code != work.Cancelled)
 		g.busy = g.busy || t.newestLease != nil || t.WebhookPending()
 	}
 	slices.Reverse(groups)
 	return groups
+}
+
+// allowUnseen marks up to Config.KeepEnded unseen tasks, whose grace period no later tasks cut short. If there are more,
+// the tenant that has the most loses its oldest.
+func (tc *taskControl) allowUnseen(groups []*endedGroup) {
+	var unseen []*endedGroup
+	excess := -tc.cfg.KeepEnded
+	for _, g := range groups {
+		if g.unseen && tc.now < g.last.Ended.Add(unseenGrace) {
+			unseen = append(unseen, g)
+			excess += g.size
+		}
+	}
+	chooseFromLargestTenant(unseen, excess)
+	for _, g := range unseen {
+		g.allowed = !g.chosen
+		g.chosen = false
+	}
 }
 
 // choosePurged marks groups of at least excess tasks: those that never ran, then old ones, then the largest tenant's.
@@ -176,8 +199,10 @@ func (tc *taskControl) purgeableAt(g *endedGroup) work.Time {
 		return tc.now.Add(arrayGrace)
 	case g.busy:
 		return tc.now.Add(waiterGrace)
-	case g.position < len(tc.taskStore.ended)-tc.cfg.KeepEnded: // This bounds the tasks that are in a grace period.
+	case !g.allowed && g.position < len(tc.taskStore.ended)-tc.cfg.KeepEnded: // This bounds the tasks that are in a grace period.
 		return tc.now
+	case g.unseen:
+		return g.last.Ended.Add(unseenGrace)
 	case isArray && g.ran:
 		return g.last.Ended.Add(arrayGrace)
 	}

@@ -100,3 +100,52 @@ func TestEarlierSnapshotKnowsThatItIsCut(t *testing.T) {
 		t.Errorf("the history is cut at %s, want %s", got.Text(), want.Text())
 	}
 }
+
+// failSweep submits tasks that a failed dependency then cancels.
+func (m *harness) failSweep(tenant string, n int) (ids []work.TaskID) {
+	first := m.submit(work.Spec{Tenant: tenant, Hold: true}, time.Second)
+	for range n {
+		ids = append(ids, m.submit(work.Spec{Tenant: tenant, After: []work.TaskID{first}}, time.Second))
+	}
+	m.step(Cancel{Task: first})
+	m.pass(m.now.Add(time.Minute))
+	return ids
+}
+
+func TestSweepThatNeverRanIsKnownNextMorning(t *testing.T) {
+	const keep = 20
+	for name, overnight := range map[string]func(*harness){
+		"quiet":     func(*harness) {},
+		"cancelled": func(m *harness) { m.cancelHeld("eve") },
+		"failed":    func(m *harness) { m.failSweep("eve", 7) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			m := retentionHarness(1, keep)
+			m.step(SetTenant{work.Tenant{Name: "eve"}})
+			var results []work.TaskID
+			for range keep {
+				results = append(results, m.runToEnd("ann"))
+			}
+			sweep := m.failSweep("bob", 8)
+			for range 100 {
+				overnight(m)
+				m.pass(m.now.Add(15 * time.Minute))
+				m.step(Tick{})
+				if n := len(m.e.Tasks()); n > 3*keep {
+					t.Fatalf("the history has grown to %d tasks", n)
+				}
+			}
+			// The others' latest task for each reason counts towards keep_ended.
+			for _, id := range append(results[4:], sweep...) {
+				if m.e.Task(id) == nil {
+					t.Errorf("task %d is gone", id)
+				}
+			}
+			m.pass(m.now.Add(4 * 24 * time.Hour))
+			m.step(Tick{})
+			if n := len(m.e.Tasks()); n > keep+keep/10 || m.err != nil {
+				t.Errorf("%d tasks are left after four days: %v", n, m.err)
+			}
+		})
+	}
+}
