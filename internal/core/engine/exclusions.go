@@ -69,7 +69,7 @@ func (pl *placer) forbiddenLentGPUs(t *Task) (gpus []int) {
 // reservation or a guarantee by parking tasks.
 func (pl *placer) overridesClaim(t, lender *Task) bool {
 	name := lender.Tenant()
-	isAboveGuarantee := pl.quota.Charged(name).WholeGPUMilli > pl.quota.Guarantee(name)
+	isAboveGuarantee := pl.quota.Charged(name).WholeGPUMilli > pl.pools.protectedFrom(t, name)
 	if lender.hasLostClaim() {
 		isAboveGuarantee = !pl.pools.withinGuarantee(lender)
 	}

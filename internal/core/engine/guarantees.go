@@ -6,6 +6,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/engine/booking"
 	"github.com/gpupool/gpupool/internal/core/engine/quota"
 	"github.com/gpupool/gpupool/internal/core/gpu"
+	"github.com/gpupool/gpupool/internal/core/queue"
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
@@ -101,4 +102,22 @@ func (e *Engine) ExceedsReducedGuarantee(t *Task) bool { return e.pools.exceedsR
 
 func (ps *poolStore) exceedsReducedGuarantee(t *Task) bool {
 	return ps.quota.IsReduced(t.Tenant()) && ps.quota.Headroom(t.Tenant()) < 0 && !t.nonPreemptible()
+}
+
+// claimIsRoundedUp reports whether a task is within its guaranteed quota only because a reduced one is rounded up to whole
+// GPUs. There can be more such tasks than GPUs, so they take turns.
+func (ps *poolStore) claimIsRoundedUp(t *Task) bool {
+	return ps.quota.IsRoundedUp(t.Tenant()) && ps.withinGuarantee(t) &&
+		ps.quota.NeedsRoundingUp(t.Tenant(), t.pool.Name, ps.demandOf(t).Plus(ps.pendingDemand(t)))
+}
+
+// protectedFrom is how much of a tenant's usage t may not take by its guaranteed quota, in thousandths of a GPU.
+func (ps *poolStore) protectedFrom(t *Task, tenant string) int {
+	return ps.quota.Protected(tenant, t.Tenant(), ps.claimIsRoundedUp(t))
+}
+
+// rankRoundedUp is the rank of a task whose claim is rounded up.
+func (ps *poolStore) rankRoundedUp(p *pool, tenant string, item queue.Item) queue.Rank {
+	used, entitled, _ := p.shares.FairShare(ps.now, tenant)
+	return queue.Rank{Class: queue.RoundedUp, SortKey: item.SortKey - queue.StrictHeadStart(used, entitled), ID: item.ID}
 }

@@ -127,7 +127,7 @@ func (pt *passTriggers) requestPassForPart(o work.Owner) {
 	if t.nonPreemptible() && pt.quota.AnyGuarantee() { // Non-preemptible tasks of any tenant may now fit within the guarantees.
 		pt.pools.requestPassInAllPools()
 	}
-	if name := t.Tenant(); pt.quota.HasLimits(name) || pt.quota.Guarantee(name) > 0 {
+	if name := t.Tenant(); pt.quota.HasLimits(name) || pt.quota.Claimable(name) > 0 {
 		pt.pools.requestPassForTenant(name)
 	}
 }

@@ -83,11 +83,11 @@ func (pr *preemptor) findPlan() (recall.Plan, bool) {
 
 // executePlan reserves a plan's capacity, preempts its victims and returns true. If no plan was found, it schedules
 // another search. A plan that needs only capacity already being released is executed only for a task within its
-// guaranteed quota; other tasks get such capacity in queue order.
+// guaranteed quota without rounding; other tasks get such capacity in queue order.
 func (pr *preemptor) executePlan(plan recall.Plan, found bool) bool {
 	t := pr.task
 	allAlreadyLeaving := allVictimsAlreadyLeaving(plan)
-	claimsQuota := pr.withinGuarantee && len(plan.Victims) > 0
+	claimsQuota := pr.withinGuarantee && len(plan.Victims) > 0 && !pr.pools.claimIsRoundedUp(t)
 	if !found || (allAlreadyLeaving && !claimsQuota) {
 		capacityBeingFreed := found // A plan that gets here needs only capacity that is already being released.
 		if hash, cacheable := pr.hostStateHash(); cacheable {

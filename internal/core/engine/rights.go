@@ -96,7 +96,8 @@ func (pr *preemptor) quotasAllow(victims []recall.Victim) bool {
 		}
 	}
 	for tenant, lost := range byTenant { // map order is irrelevant: the result is a boolean
-		if !pr.quota.MayPreempt(tenant, pr.pools.handoverMilli(tenant), lost, pr.blockingUsage, pr.lastResort) {
+		protected := pr.pools.protectedFrom(pr.task, tenant) + pr.pools.handoverMilli(tenant)
+		if !pr.quota.MayPreempt(tenant, protected, lost, pr.blockingUsage, pr.lastResort) {
 			return false
 		}
 	}

@@ -123,7 +123,7 @@ func (pl *placer) borrowersProtectedUntil(t *Task) (until work.Time, grace time.
 // borrowsGuaranteeOf reports whether t, within its guaranteed quota, may preempt a lease after its minimum run time.
 func (pl *placer) borrowsGuaranteeOf(t *Task, l *Lease) bool {
 	mayBePreempted := !l.task.nonPreemptible() && !pl.pdbProtected[l.Task]
-	return mayBePreempted && l.tenant() != t.Tenant() && pl.quota.Headroom(l.tenant()) < 0
+	return mayBePreempted && l.tenant() != t.Tenant() && pl.quota.Charged(l.tenant()).BlockedMilli > pl.pools.protectedFrom(t, l.tenant())
 }
 
 func (ex *explainer) whyLatencyReserve(t *Task) work.Reason {

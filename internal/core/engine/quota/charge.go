@@ -92,12 +92,20 @@ func (q *Ledger) Demand(pool string, need Usage) Charge {
 	return Charge{BlockedMilli: need.Milli, CPUAsGPUMilli: cpu, MemoryAsGPUMilli: memory}
 }
 
-// WithinGuarantee reports whether a tenant stays within its guaranteed quota after adding need. Only the resources
-// in need are checked.
+// WithinGuarantee reports whether a tenant stays within what it may claim after adding need. Only the resources in need
+// are checked.
 func (q *Ledger) WithinGuarantee(tenant, pool string, need Usage) bool {
+	return q.within(q.Claimable(tenant), tenant, pool, need)
+}
+
+// NeedsRoundingUp reports whether adding need takes a tenant beyond its Guarantee.
+func (q *Ledger) NeedsRoundingUp(tenant, pool string, need Usage) bool {
+	return !q.within(q.Guarantee(tenant), tenant, pool, need)
+}
+
+func (q *Ledger) within(guarantee int, tenant, pool string, need Usage) bool {
 	current := q.Charged(tenant)
 	added := q.Demand(pool, need)
-	guarantee := q.Guarantee(tenant)
 	return added.BlockedMilli > 0 && current.BlockedMilli+added.BlockedMilli <= guarantee &&
 		!exceeds(current.CPUAsGPUMilli, added.CPUAsGPUMilli, guarantee) &&
 		!exceeds(current.MemoryAsGPUMilli, added.MemoryAsGPUMilli, guarantee)
@@ -111,10 +119,9 @@ func (q *Ledger) WithinGuarantee(tenant, pool string, need Usage) bool {
 // which needs allowBelow. Preempting both is never allowed.
 //
 // measure returns the part of the charge that the preemptor competes for. Its argument slack is the distance from the
-// guarantee up to a whole number of GPUs, such as 500 for a guarantee of 1500. exemptMilli is usage that does not count
-// against the guarantee.
-func (q *Ledger) MayPreempt(tenant string, exemptMilli int, victims [][]work.Part, measure func(charge Charge, slack int) int, allowBelow bool) bool {
-	guarantee := q.Guarantee(tenant) + exemptMilli
+// guarantee up to a whole number of GPUs, such as 500 for a guarantee of 1500. The caller passes the guarantee that
+// holds against its preemptor (Protected).
+func (q *Ledger) MayPreempt(tenant string, guarantee int, victims [][]work.Part, measure func(charge Charge, slack int) int, allowBelow bool) bool {
 	// excess is how far the tenant is above its guarantee at the time of the call.
 	excess := func() int {
 		return max(q.Usage(tenant).Milli, measure(q.Charged(tenant), roundUp(guarantee)-guarantee)) - guarantee

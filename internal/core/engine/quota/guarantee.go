@@ -1,9 +1,7 @@
 package quota
 
 import (
-	"cmp"
 	"fmt"
-	"maps"
 	"slices"
 
 	"github.com/gpupool/gpupool/internal/core/work"
@@ -16,7 +14,7 @@ func (q *Ledger) Guarantee(tenant string) int {
 		return 0
 	}
 	if q.inForce == nil {
-		q.inForce = reduceGuarantees(q.tenants, q.guaranteed, q.capacity())
+		q.inForce, q.roundedUp = reduceGuarantees(q.tenants, q.guaranteed, q.capacity())
 	}
 	return q.inForce[tenant]
 }
@@ -27,40 +25,27 @@ func (q *Ledger) IsReduced(tenant string) bool {
 	return t != nil && q.Guarantee(tenant) < int(t.GuaranteeGPUs*1000)
 }
 
-// reduceGuarantees scales guarantees that add up to total down to capacity, both in thousandths of a GPU. Whole numbers
-// stay whole, because two thirds of a GPU admit no task that needs one. They are rounded down, and the GPUs that this
-// leaves go to the tenants that would get none, and then to those with the largest remainders.
-//
-// For example, on 4 GPUs the guarantees 1, 2 and 3 are scaled to 0.67, 1.33 and 2, and become 1, 1 and 2.
-func reduceGuarantees(tenants map[string]*work.Tenant, total, capacity int) map[string]int {
-	inForce, remainder := map[string]int{}, map[string]int{}
-	left := capacity
-	for name, t := range tenants { // map order is irrelevant: maps, and a sum of whole numbers
-		set := int(t.GuaranteeGPUs * 1000)
-		milli := set
-		if capacity < total {
-			milli = int(float64(set) * float64(capacity) / float64(total))
-		}
-		isFraction := milli%1000 != 0 || milli == 0
-		if set > 0 && set%1000 == 0 && isFraction {
-			remainder[name] = milli % 1000
-		}
-		inForce[name] = milli - remainder[name]
-		left -= inForce[name]
-	}
+// Claimable is up to how much a tenant may claim GPUs: its Guarantee, which reduceGuarantees may let it round up. Unlike
+// guarantees, these amounts can add up to more than the cluster, so a claim that was rounded up is weaker; see Protected.
+func (q *Ledger) Claimable(tenant string) int {
+	guarantee := q.Guarantee(tenant) // This brings roundedUp up to date.
+	return max(guarantee, q.roundedUp[tenant])
+}
 
-	names := slices.Sorted(maps.Keys(remainder))
-	if i := slices.Index(names, work.ModelsTenant); i > 0 { // The models win a tie, because requests cannot wait.
-		names = slices.Insert(slices.Delete(names, i, i+1), 0, work.ModelsTenant)
+// IsRoundedUp reports whether a tenant may claim more than its Guarantee.
+func (q *Ledger) IsRoundedUp(tenant string) bool { return q.Claimable(tenant) > q.Guarantee(tenant) }
+
+// Protected is how much of its usage a holder keeps against a claimant's guaranteed quota. roundedUp says that the claim
+// exceeds the claimant's Guarantee. Such a claim leaves the holder all that it could claim back, so that two tenants
+// never preempt each other in turn.
+func (q *Ledger) Protected(holder, claimant string, roundedUp bool) int {
+	switch {
+	case roundedUp:
+		return roundUp(q.Claimable(holder))
+	case q.IsRoundedUp(holder) && q.Charged(claimant).WholeGPUMilli >= q.Guarantee(claimant):
+		return q.Claimable(holder) // The holder could claim any further GPU of the claimant back.
 	}
-	slices.SortStableFunc(names, func(a, b string) int {
-		emptyFirst := min(inForce[a], 1) - min(inForce[b], 1)
-		return cmp.Or(emptyFirst, remainder[b]-remainder[a])
-	})
-	for _, name := range names[:min(len(names), max(left, 0)/1000)] {
-		inForce[name] += 1000
-	}
-	return inForce
+	return q.Guarantee(holder)
 }
 
 // AnyGuarantee reports whether any tenant has a guaranteed quota.
@@ -69,7 +54,7 @@ func (q *Ledger) AnyGuarantee() bool { return q.guaranteed > 0 }
 // AnyGuaranteeBut reports whether a tenant other than the named one has a guaranteed quota.
 func (q *Ledger) AnyGuaranteeBut(tenant string) bool {
 	for name := range q.tenants { // map order is irrelevant: any will do
-		if name != tenant && q.Guarantee(name) > 0 {
+		if name != tenant && q.Claimable(name) > 0 {
 			return true
 		}
 	}
@@ -86,7 +71,7 @@ func (q *Ledger) capacity() (sum int) {
 }
 
 // InvalidateGuarantees must be called when tenants or the capacity of pools change.
-func (q *Ledger) InvalidateGuarantees() { q.inForce = nil }
+func (q *Ledger) InvalidateGuarantees() { q.inForce, q.roundedUp = nil, nil }
 
 // Headroom is how much more a tenant can take within its guaranteed quota, in thousandths of a GPU. Everything that it
 // blocks for other tenants counts as taken. The result is negative if the tenant is borrowing.
@@ -212,7 +197,11 @@ func (p *NonPreemptibleUsage) WhyCannotAdd(tenant string, parts []work.Part, una
 			nonPreemptible += milli
 		}
 		// owed is the part of their guarantees that other tenants do not hold yet, which must stay reclaimable.
-		if owed := p.guaranteedToOthers(tenant, held, 1 /* unit */); nonPreemptible+need+owed > total {
+		owed := p.guaranteedToOthers(tenant, held, 1 /* unit */)
+		if held[tenant]+need <= p.ledger.Claimable(tenant) {
+			owed -= p.owedToRoundedUp(tenant, held)
+		}
+		if nonPreemptible+need+owed > total {
 			return fmt.Sprintf("it needs %s%g GPUs, and %g of %g are left for that: "+
 				"%g are booked or held by non-preemptible work, and %g more are guaranteed to other tenants",
 				label, gpus(need), gpus(max(total-nonPreemptible-owed, 0)), gpus(total), gpus(nonPreemptible), gpus(owed))
@@ -254,6 +243,17 @@ func (p *NonPreemptibleUsage) guaranteedToOthers(except string, held map[string]
 	for name := range p.ledger.tenants { // map order is irrelevant: a sum of whole numbers
 		if name != except {
 			sum += max(p.ledger.Guarantee(name)-held[name], 0) / unit * unit
+		}
+	}
+	return sum
+}
+
+// owedToRoundedUp is the part of guaranteedToOthers that consists of the fractions of tenants that round up. They take
+// turns on the GPUs that they divide. If each had to leave the others' fractions, none could use such a GPU whole.
+func (p *NonPreemptibleUsage) owedToRoundedUp(except string, held map[string]int) (sum int) {
+	for name := range p.ledger.tenants { // map order is irrelevant: a sum of whole numbers
+		if name != except && p.ledger.IsRoundedUp(name) {
+			sum += max(p.ledger.Guarantee(name)-held[name], 0) % 1000
 		}
 	}
 	return sum

@@ -15,7 +15,8 @@ func reduced(set map[string]int, gpus int) (inForce map[string]int, total int) {
 		tenants[name] = &work.Tenant{GuaranteeGPUs: float64(milli) / 1000}
 		total += milli
 	}
-	return reduceGuarantees(tenants, total, 1000*gpus), total
+	inForce, _ = reduceGuarantees(tenants, total, 1000*gpus)
+	return inForce, total
 }
 
 func TestWhoIsRoundedUp(t *testing.T) {
@@ -27,6 +28,10 @@ func TestWhoIsRoundedUp(t *testing.T) {
 		{4, milli{"models": 1000, "a": 2000, "b": 3000}, milli{"models": 1000, "a": 1000, "b": 2000}},
 		{2, milli{"a": 7000, "b": 1000}, milli{"a": 1000, "b": 1000}},
 		{1, milli{"a": 1000, "models": 1000}, milli{"a": 0, "models": 1000}},
+		{2, milli{"a": 1000, "b": 1000, "z": 1000}, milli{"a": 666, "b": 666, "z": 666}},
+		{2, milli{"a": 1000, "models": 1000, "z": 1000}, milli{"a": 500, "models": 1000, "z": 500}},
+		{7, milli{"a": 4000, "z": 4000}, milli{"a": 3500, "z": 3500}},
+		{6, milli{"a": 6000, "z": 2000}, milli{"a": 4000, "z": 2000}},
 		{1, milli{"a": 1500, "b": 500}, milli{"a": 750, "b": 250}},
 	} {
 		if got, _ := reduced(c.set, c.gpus); !maps.Equal(got, c.want) {
@@ -45,7 +50,16 @@ func TestWholeGuaranteesStayWhole(t *testing.T) {
 		left := available
 		for name, milli := range got {
 			share := float64(set[name]*available) / float64(total)
-			if math.Abs(float64(milli)-share) >= 1000 || set[name]%1000 == 0 && milli%1000 != 0 {
+			divides := share < 1000
+			for other := range set {
+				if other != name && set[other] == set[name] && other != "models" && name != "models" {
+					divides = true
+					if got[other] != milli {
+						t.Fatalf("%v on %d GPUs: equal tenants get %v", set, gpus, got)
+					}
+				}
+			}
+			if math.Abs(float64(milli)-share) >= 1000 || set[name]%1000 == 0 && milli%1000 != 0 && !divides {
 				t.Fatalf("%v on %d GPUs: %s gets %d for a share of %g", set, gpus, name, milli, share)
 			}
 			left -= milli

@@ -80,6 +80,7 @@ type Ledger struct {
 
 	guaranteed int            // the sum of the guaranteed quotas as they were set
 	inForce    map[string]int // the result of Guarantee by tenant; nil after InvalidateGuarantees
+	roundedUp  map[string]int // computed with inForce; see Claimable
 }
 
 // New returns a ledger without tenants. It reads the capacity of pools from c.
