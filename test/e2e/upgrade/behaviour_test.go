@@ -21,7 +21,7 @@ import (
 var behaviourOf = flag.String("behaviour-of", "", "compare this commit's behaviour with the recordings, instead of the working tree's")
 
 // behaviour maps a call, a task's variable or an object of the chart to what a program can observe of it. Each key begins
-// with a caller, or with "chart".
+// with a caller, "csv" or "chart".
 type behaviour map[string]string
 
 // readLines returns a file's lines, without comments and empty ones.
@@ -86,8 +86,8 @@ func behaviourOfChart(t *testing.T, tree string, flags ...string) behaviour {
 	return b
 }
 
-// TestBehaviour compares exit codes, HTTP statuses, error codes, a task's variables and the chart's objects with those of
-// each release that has a recording. Every difference must be listed with its reason.
+// TestBehaviour compares exit codes, HTTP statuses, error codes, a task's variables, CSV headers and the chart's objects
+// with those of each release that has a recording. Every difference must be listed with its reason.
 func TestBehaviour(t *testing.T) {
 	t.Parallel()
 	tree, exe := hosttest.RepoRoot(t), harness.Binary(t)
@@ -103,6 +103,7 @@ func TestBehaviour(t *testing.T) {
 			checkDifferences(t, calls, caller)
 		})
 	}
+	t.Run("csv", func(t *testing.T) { checkDifferences(t, behaviourOfCSVs(t, exe), "csv") })
 	t.Run("chart", func(t *testing.T) { checkDifferences(t, behaviourOfChart(t, tree), "chart") })
 }
 

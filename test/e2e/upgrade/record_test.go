@@ -50,6 +50,7 @@ func recordBehaviour(t *testing.T, tree, exe, out string) {
 		t.Fatal("a recording needs a second Unix user: run this as root on Linux")
 	}
 	b := behaviourOfCalls(t, exe)
+	maps.Copy(b, behaviourOfCSVs(t, exe))
 	maps.Copy(b, behaviourOfChart(t, tree))
 	var text []byte
 	for _, key := range slices.Sorted(maps.Keys(b)) {
