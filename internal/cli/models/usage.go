@@ -29,8 +29,8 @@ func (a *app) modelUsage() *cobra.Command {
 		Long: `Shows the totals of all requests so far, also those of revoked keys and removed models.
 With --since or --until it shows a period of the last 25 months, and counts refused requests too.
 A period is exact while the request log covers it. Before that, it is rounded to days in UTC.
-Cached prompt tokens get a last column if an engine has reported any.
-The format may be csv too.`,
+The table and the JSON show cached prompt tokens if an engine has reported any.
+The format may be csv too, whose columns depend only on --by.`,
 		Example: `  gpupool models usage --by tenant --since 7d
   gpupool models usage --by key,model --since 2026-10-01 --until 2026-12-31 -o csv`,
 		PersistentPreRunE: func(*cobra.Command, []string) error { // overrides the root command's check, which rejects csv
@@ -61,6 +61,12 @@ The format may be csv too.`,
 					format.EscapeFormulas(row)
 				}
 				return csv.NewWriter(a.Out).WriteAll(append([][]string{head}, rows...))
+			}
+			if slices.ContainsFunc(all, func(u apitype.KeyUsage) bool { return u.Cached > 0 }) {
+				head = append(head, "cached_tokens")
+				for i, u := range all {
+					rows[i] = append(rows[i], fmt.Sprint(u.Cached))
+				}
 			}
 			return a.Print(all, func(w io.Writer, _ bool) {
 				// Turn the CSV headings into table headings: key_name becomes KEY NAME.
@@ -119,12 +125,5 @@ func usageTable(all []apitype.KeyUsage, by []string) (head []string, rows [][]st
 		rows = append(rows, columns(u.Tenant, u.Key, format.Printable(u.KeyName), format.Printable(u.Model), fmt.Sprint(u.Requests),
 			fmt.Sprint(u.Failed), fmt.Sprint(u.Prompt), fmt.Sprint(u.Answer)))
 	}
-	head = columns("tenant", "key", "key_name", "model", "requests", "failed", "prompt_tokens", "completion_tokens")
-	if slices.ContainsFunc(all, func(u apitype.KeyUsage) bool { return u.Cached > 0 }) {
-		head = append(head, "cached_tokens")
-		for i, u := range all {
-			rows[i] = append(rows[i], fmt.Sprint(u.Cached))
-		}
-	}
-	return head, rows
+	return columns("tenant", "key", "key_name", "model", "requests", "failed", "prompt_tokens", "completion_tokens"), rows
 }

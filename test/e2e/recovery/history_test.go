@@ -77,7 +77,9 @@ func TestEachPeriodIsCompleteOrSaysSo(t *testing.T) {
 		{"slurm sacct -aX -S FROM -E TO", "old-job", 2},
 		{"report --since FROM --until TO --by tenant -o json", `"cancelled": 2`, 2},
 		{"audit --since FROM --until TO", "old-caller", 30},
-		{"models usage --since FROM --until TO -o csv", ",30,0,300,30,120", 1},
+		{"models usage --since FROM --until TO -o csv", "'=wiki,30,0,300,30\n", 1},
+		{"models usage --since FROM --until TO -o json", `"cached_tokens": 120`, 1},
+		{"models usage --since FROM --until TO", " 120\n", 1},
 		{"models requests --since FROM -o csv", "'=wiki", 30},
 	} {
 		for period, days := range map[string][2]int{"inside": {30, 1}, "across": {880, 1}, "before": {880, 800}} {
@@ -97,8 +99,8 @@ func TestQuarterOutlivesItsLog(t *testing.T) {
 	t.Parallel()
 	s, daysAgo := agedServer(t)
 	check := func(after string) {
-		r := s.Run("models", "usage", "--by", "key,model", "--since", daysAgo(110), "--until", daysAgo(20), "-o", "csv")
-		if !strings.HasSuffix(r.OK(t), "\nann,k,'=wiki,chat,91,0,910,91,364\n") || r.Stderr != "" {
+		r := s.Run("models", "usage", "--by", "key,model", "--since", daysAgo(110), "--until", daysAgo(20))
+		if !strings.HasSuffix(strings.Join(strings.Fields(r.OK(t)), " "), "TOKENS ann k =wiki chat 91 0 910 91 364") || r.Stderr != "" {
 			t.Errorf("after %s: %s", after, r)
 		}
 	}

@@ -112,7 +112,7 @@ function tokensCard({ items, from, incomplete }, self) {
   const total = rows.reduce((sum, row) => sum + tokensOf(row), 0);
   return el('section', { class: 'card flush' },
     el('div', { class: 'row cardhead' }, el('h2', null, 'Tokens by key ', el('small', null, `since ${from} UTC`)), legend({ asleep: 'in', held: 'out' }),
-      csvButton('tokens by key', ['tenant', 'key', 'key_name', ...shown], rows)),
+      csvButton('tokens by key', ['tenant', 'key', 'key_name', 'prompt_tokens', 'completion_tokens', 'requests', 'failed'], rows)),
     table('Tokens by key', [
       { name: 'Key', cell: (row) => el('span', { title: row.key }, row.key_name || row.key || 'before keys were counted') },
       { name: 'Share', class: 'wide', cell: (row) => bar([
