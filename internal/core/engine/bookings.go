@@ -2,6 +2,7 @@ package engine
 
 import (
 	"cmp"
+	"errors"
 	"slices"
 	"time"
 
@@ -37,27 +38,86 @@ func (bp *bookingPolicy) book(ev Book) error {
 		return work.Invalidf("a booking needs at least one GPU and a positive duration")
 	}
 
-	from := max(ev.From, bp.now)
-	b := &work.Booking{ID: bp.bookings.NextID(), Tenant: tenant.Name, Pool: p.Name, From: from, To: from.Add(ev.Duration), By: ev.By}
-	if err := bp.checkLimits(p, tenant, b, ev.GPUs); err != nil {
-		return err
+	ev.From = max(ev.From, bp.now)
+	b, refusal := bp.plan(ev)
+	if refusal != nil {
+		if e, ok := errors.AsType[*work.Error](refusal); ok {
+			e.Msg += bp.describeEarliestStart(ev)
+		}
+		return refusal
 	}
-
-	b.GPUs = bp.chooseGPUs(b, ev.GPUs)
-	if len(b.GPUs) < ev.GPUs {
-		return work.Conflictf("cannot book %d GPUs: only %d are available in pool %s at that time; "+
-			"gpupool book lists other bookings; a booking has GPUs of one kind, spares the models' floor, and never preempts a task that has already started, "+
-			"so it gets GPUs only if their tasks' time limits end in time",
-			ev.GPUs, len(b.GPUs), p.Name)
-	}
-	// Preemption cannot reclaim booked GPUs, so they must not be needed for others' guaranteed quota.
-	if reason := bp.guarantees.nonPreemptibleUsage().WhyCannotAdd(b.Tenant, bp.guarantees.wholeParts(b.GPUs), int(p.LatencyReserveGPUs*1000)); reason != "" {
-		return work.OverLimitf("a booking may use only its tenant's guaranteed quota and GPUs that are guaranteed to no one; %s", reason)
-	}
-
 	bp.out.Task = work.TaskID(b.ID) // The reply carries the booking's ID in this field.
 	bp.emit(Booked{Booking: *b})
 	return nil
+}
+
+// plan returns the booking that a valid request would get. It changes nothing.
+func (bp *bookingPolicy) plan(ev Book) (*work.Booking, error) {
+	p := bp.pools.byName[ev.Pool]
+	b := &work.Booking{ID: bp.bookings.NextID(), Tenant: ev.Tenant, Pool: p.Name, From: ev.From, To: ev.From.Add(ev.Duration), By: ev.By}
+	if err := bp.checkLimits(p, bp.quota.Tenant(ev.Tenant), b, ev.GPUs); err != nil {
+		return nil, err
+	}
+
+	gpus := bp.chooseGPUs(b, ev.GPUs, false /* spareReserved */)
+	if len(gpus) < ev.GPUs {
+		return nil, work.Conflictf("cannot book %d GPUs: only %d are available in pool %s at that time; "+
+			"gpupool book lists other bookings; a booking has GPUs of one kind, spares the models' floor, and never preempts a task that has already started, "+
+			"so it gets GPUs only if their tasks' time limits end in time",
+			ev.GPUs, len(gpus), p.Name)
+	}
+	if !ev.Operator && bp.beginsWithinADay(b) {
+		if gpus = bp.chooseGPUs(b, ev.GPUs, true /* spareReserved */); len(gpus) < ev.GPUs {
+			return nil, work.Conflictf("cannot book %d GPUs: only %d are available in pool %s at that time, because others are reserved "+
+				"for a queued task of another tenant; only an operator can book those less than a day ahead", ev.GPUs, len(gpus), p.Name)
+		}
+	}
+	b.GPUs = gpus
+	if bp.beginsWithinADay(b) {
+		*b = bp.fitToLimit(*b)
+	}
+	if b.From == bp.now && len(b.OpenGPUs) > 0 {
+		return nil, work.OverLimitf("the quota limit of tenant %s leaves room for %d of these %d GPUs beside its tasks: book fewer, or end a task first",
+			b.Tenant, len(b.GPUs)-len(b.OpenGPUs), len(b.GPUs))
+	}
+	// Preemption cannot reclaim booked GPUs, so they must not be needed for others' guaranteed quota.
+	if reason := bp.guarantees.nonPreemptibleUsage().WhyCannotAdd(b.Tenant, bp.guarantees.wholeParts(b.GPUs), int(p.LatencyReserveGPUs*1000)); reason != "" {
+		return nil, work.OverLimitf("a booking may use only its tenant's guaranteed quota and GPUs that are guaranteed to no one; %s", reason)
+	}
+	return b, nil
+}
+
+// describeEarliestStart says when a refused booking could begin instead, or returns "". It tries the times at which an
+// obstacle ends.
+func (bp *bookingPolicy) describeEarliestStart(ev Book) string {
+	const (
+		maxTries     = 256             // Each walks all GPUs.
+		timeToRetype = 5 * time.Minute // The day that a reservation keeps moves on while the user reads.
+	)
+	ends := []work.Time{bp.now.Add(distantBooking + timeToRetype)}
+	for _, b := range bp.bookings.All() {
+		ends = append(ends, b.To)
+	}
+	for _, l := range bp.placer.leases.byKey { // map order is irrelevant: sorted below
+		ends = append(ends, bp.latestReleaseTime(l.task))
+	}
+	for _, r := range bp.pools.byName[ev.Pool].Reservations {
+		ends = append(ends, bp.latestEndOf(r))
+	}
+	var starts []work.Time
+	for _, at := range ends {
+		if ev.From < at && at < never {
+			starts = append(starts, truncateToMinute(at.Add(time.Minute-1)))
+		}
+	}
+	slices.Sort(starts)
+	starts = slices.Compact(starts)
+	for _, ev.From = range starts[:min(len(starts), maxTries)] {
+		if b, err := bp.plan(ev); err == nil && len(b.OpenGPUs) == 0 {
+			return "; it could begin at " + ev.From.Text()
+		}
+	}
+	return ""
 }
 
 // checkLimits enforces the pool's booking limits and the tenant's quota limit.
@@ -91,7 +151,7 @@ func (bp *bookingPolicy) checkLimits(p *pool, tenant *work.Tenant, b *work.Booki
 
 // chooseGPUs picks up to n GPUs of one model, since a task cannot mix models. Like an oversized task, it takes GPUs of the
 // models' floor only if the pool is too small otherwise.
-func (bp *bookingPolicy) chooseGPUs(b *work.Booking, n int) (best []int) {
+func (bp *bookingPolicy) chooseGPUs(b *work.Booking, n int, spareReserved bool) (best []int) {
 	p := bp.pools.byName[b.Pool]
 	kept := bp.placer.floorGPUs(p)
 	if len(kept) > 0 {
@@ -102,7 +162,9 @@ func (bp *bookingPolicy) chooseGPUs(b *work.Booking, n int) (best []int) {
 	for _, first := range bp.cluster.GPUs {
 		if !tried[first.Model] {
 			tried[first.Model] = true
-			allowed := func(g int) bool { return bp.gpuAt(g).Model == first.Model && !slices.Contains(kept, g) }
+			allowed := func(g int) bool {
+				return bp.gpuAt(g).Model == first.Model && !slices.Contains(kept, g) && !(spareReserved && bp.reservedForOthers(b, g))
+			}
 			if gpus := bp.chooseAmong(b, n, allowed); len(gpus) > len(best) {
 				best = gpus
 			}
@@ -201,116 +263,27 @@ func (bp *bookingPolicy) preemptorWouldOverlap(b *work.Booking, gpu int) bool {
 	})
 }
 
-func (bp *bookingPolicy) unbook(ev Unbook) error {
-	b := bp.bookings.Get(ev.ID)
-	if b == nil {
-		return work.NotFoundf("booking %d not found, or already ended", ev.ID)
-	}
-	bp.end(b, "cancelled by "+ev.By)
-	return nil
-}
-
-func (bp *bookingPolicy) end(b *booking.Entry, reason string) {
-	bp.release(b, BookingEnded{ID: b.ID, Reason: reason})
-}
-
-// release emits f, a fact (journal record) that ends or shrinks a booking. External programs that lease the booked GPUs
-// may have been asked to give them back, and release withdraws the requests that are no longer needed.
-func (bp *bookingPolicy) release(b *booking.Entry, f Fact) {
-	conflicting := bp.lifecycle.conflictingLeases(b)
-	bp.emit(f)
-	for _, l := range conflicting {
-		bp.lifecycle.cancelReleaseRequest(l, "the booking has ended")
-	}
-}
-
-// review takes the next step that is due for a booking: it warns or evicts other tenants' tasks, releases unused GPUs,
-// or ends the booking. It then schedules the next review.
-func (bp *bookingPolicy) review(b *booking.Entry) {
-	unusedTimeout := max(bp.pools.byName[b.Pool].Booking.UnusedTimeout, time.Minute)
-	used := b.Booking // a copy with only the GPUs on which the tenant has tasks
-	used.GPUs = slices.DeleteFunc(slices.Clone(bp.bookings.GPUs(b)), func(n int) bool {
-		return !slices.ContainsFunc(bp.gpuAt(n).Allocations, func(h placement.Allocation) bool { return h.Tenant == b.Tenant })
+// reservedForOthers reports whether a GPU is reserved for another tenant's task that may not have ended when b begins.
+func (bp *bookingPolicy) reservedForOthers(b *work.Booking, gpu int) bool {
+	return slices.ContainsFunc(bp.pools.byName[b.Pool].Reservations, func(r *Reservation) bool {
+		return !r.preempts() && bp.tasks[r.Task].Tenant() != b.Tenant && slices.Contains(gpusOf(r.Parts), gpu) && bp.latestEndOf(r) > b.From
 	})
-
-	reviewed := BookingReviewed{ID: b.ID, UnusedSince: b.UnusedSince}
-	unusedSince := max(b.UnusedSince, bp.recoveryGraceEnd) // server downtime is not held against the tenant
-	switch {
-	case bp.now < b.From: // the notice period
-		bp.replaceFailedGPUs(b)
-		bp.warnConflictingTasks(b)
-		reviewed.ReviewAt = b.From
-	case bp.now >= b.To:
-		bp.end(b, "it reached its end time")
-		return
-	case len(used.GPUs) == len(b.GPUs): // All GPUs are in use.
-		reviewed.ReviewAt = bp.now.Add(unusedTimeout)
-		reviewed.UnusedSince = 0
-	case b.UnusedSince == 0: // Some are newly unused: start the timeout.
-		reviewed.ReviewAt = bp.now.Add(unusedTimeout)
-		reviewed.UnusedSince = bp.now
-	case bp.now < unusedSince.Add(unusedTimeout): // The timeout is still running.
-		reviewed.ReviewAt = unusedSince.Add(unusedTimeout)
-	case len(used.GPUs) == 0: // The timeout has passed, and no GPU is in use.
-		bp.end(b, "unused for "+work.FormatDuration(unusedTimeout))
-		return
-	default: // The timeout has passed: keep only the GPUs in use.
-		bp.release(b, Booked{Booking: used})
-		reviewed.ReviewAt = bp.now.Add(unusedTimeout)
-		reviewed.UnusedSince = 0
-	}
-
-	if bp.now >= b.From && slices.ContainsFunc(bp.lifecycle.conflictingLeases(b), (*Lease).waking) {
-		reviewed.ReviewAt = min(reviewed.ReviewAt, bp.now.Add(time.Minute)) // a waking task is evicted once it runs
-	}
-	reviewed.ReviewAt = min(reviewed.ReviewAt, b.To)
-	bp.emit(reviewed)
-	if bp.now >= b.From {
-		bp.evictConflictingTasks(b)
-	}
-	bp.pools.requestPass(bp.pools.byName[b.Pool])
 }
 
-// replaceFailedGPUs chooses a booking's GPUs anew if any is gone or out of service. The booking may get fewer.
-func (bp *bookingPolicy) replaceFailedGPUs(b *booking.Entry) {
-	unavailable := func(n int) bool { return !bp.inService(bp.gpuAt(n)) }
-	if existing := bp.bookings.GPUs(b); len(existing) == len(b.GPUs) && !slices.ContainsFunc(existing, unavailable) {
-		return
-	}
-	rebooked := b.Booking
-	rebooked.GPUs = bp.chooseGPUs(&rebooked, len(b.GPUs))
-	if len(rebooked.GPUs) > 0 {
-		bp.emit(Booked{Booking: rebooked})
-	}
-}
-
-func (bp *bookingPolicy) warnConflictingTasks(b *booking.Entry) {
-	for _, l := range bp.lifecycle.conflictingLeases(b) {
-		bp.emit(Warned{l.Task, b.From, work.Preempted.Reasonf("%s booked by %s from that time", gpusAre(b.GPUs), b.Tenant), true /* ForBooking */})
-	}
-}
-
-// evictConflictingTasks evicts other tenants' tasks from the booked GPUs. It skips tasks that are being suspended,
-// since they release their GPUs anyway, and tasks that are resuming, since they would lose their work.
-func (bp *bookingPolicy) evictConflictingTasks(b *booking.Entry) {
-	for _, l := range bp.lifecycle.conflictingLeases(b) {
-		if l.task.IsParked() || l.phase() == PhaseSuspending {
-			continue
+// latestEndOf is by when time limits will have ended the tasks in a reservation's way and then its own, or never.
+func (bp *bookingPolicy) latestEndOf(r *Reservation) work.Time {
+	start := max(bp.now, r.At)
+	for _, g := range gpusOf(r.Parts) {
+		for _, l := range bp.leasesOnGPU(g) {
+			start = max(start, bp.releaseAtLimit(l))
 		}
-		action := work.MovePreempt
-		// Parking (suspending) loses no work, so prefer it unless the last attempt to park, wake or resize the task
-		// failed.
-		if l.task.idleAction() == work.IdlePark && l.task.FailedMoves == 0 && bp.parkable(l.task) {
-			action = work.MovePark
+		for _, parked := range bp.placer.leases.parkedTasksByGPU[g] {
+			start = max(start, bp.latestReleaseTime(parked))
 		}
-		bp.lifecycle.evict(l, action, work.Preempted.Reasonf("%s booked by %s until %s", gpusAre(b.GPUs), b.Tenant, b.To.Text()))
 	}
-}
-
-// gpusAre returns a list of GPUs followed by "is" or "are", to start a message.
-func gpusAre(gpus []int) string {
-	if len(gpus) == 1 {
-		return work.GPUList(gpus) + " is"
+	endFromNow := bp.latestReleaseTime(bp.tasks[r.Task])
+	if start == never || endFromNow == never {
+		return never
 	}
-	return work.GPUList(gpus) + " are"
+	return start.Add(endFromNow.Sub(bp.now))
 }

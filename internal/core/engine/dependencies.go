@@ -14,6 +14,8 @@ type array struct {
 	limit   int           // maximum running tasks; 0 means unlimited
 	running int           // tasks with a lease
 	waiting int           // queued tasks; counted only if there is a limit
+
+	anySucceeded bool
 }
 
 // freeSlots is how many more tasks an array with a limit may start now.

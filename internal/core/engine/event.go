@@ -166,6 +166,7 @@ type (
 		From         work.Time
 		Duration     time.Duration
 		By           string
+		Operator     bool // may take GPUs that are reserved for a queued task
 	}
 	// Unbook cancels an advance reservation.
 	Unbook struct {

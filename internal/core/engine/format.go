@@ -109,7 +109,7 @@ func TaskOf(f Fact) work.TaskID {
 //
 // Formats 1 and 2 both wrote version 1 in snapshots and no version in records, so the migrations
 // below recognise format 1 by its shape.
-const Format = 10
+const Format = 11
 
 // checkFormat refuses data that a newer release wrote.
 func checkFormat(what string, format int) error {

@@ -6,20 +6,32 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/engine"
+	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/server/accounting"
 	"github.com/gpupool/gpupool/internal/server/config"
 )
 
-// TestLabSettingsCompose draws settings on top of those that service install writes, and checks what a member sees.
-func TestLabSettingsCompose(t *testing.T) {
-	t.Parallel()
+// installedPool has the settings that service install writes.
+func installedPool(t *testing.T) work.Pool {
 	example, err := config.Parse("config.yaml", []byte(config.Example()))
 	if err != nil {
 		t.Fatal(err)
 	}
 	installed := example.WorkPools()[0]
 	installed.TTL = 0 // This is the installer's one change to a pool.
-	engine.PlayLabs(t, installed, func(e *engine.Engine) func() time.Duration {
+	return installed
+}
+
+// TestLabMembersAct checks that no command of a member takes what is a colleague's.
+func TestLabMembersAct(t *testing.T) {
+	t.Parallel()
+	engine.PlayMembers(t, installedPool(t))
+}
+
+// TestLabSettingsCompose draws settings on top of those that service install writes, and checks what a member sees.
+func TestLabSettingsCompose(t *testing.T) {
+	t.Parallel()
+	engine.PlayLabs(t, installedPool(t), func(e *engine.Engine) func() time.Duration {
 		ledger := accounting.NewLedger(e)
 		return func() (held time.Duration) {
 			for _, day := range ledger.Days(0, math.MaxInt)[0].Total {

@@ -87,7 +87,7 @@ func (l *lab) act() {
 		l.submitSome()
 	}
 	if l.rng.IntN(100) == 0 {
-		l.try(func() { l.step(Book{"b", "p", 1, l.now.Add(l.minutes(600)), time.Hour, "b"}) })
+		l.try(func() { l.step(Book{"b", "p", 1, l.now.Add(l.minutes(600)), time.Hour, "b", false}) })
 	}
 	for _, t := range l.e.Tasks() {
 		if t.Spec.Class != work.Interactive || t.Lease() == nil {
@@ -245,15 +245,20 @@ func PlayLabs(t *testing.T, installed work.Pool, report UsageReport) {
 	for i := range uint64(labs) {
 		l := newLab(*firstLab+i, installed, report)
 		exemptions.Judge(t, *firstLab+i, l.play())
-		for property, n := range l.checked { // map order is irrelevant: sums
-			checked[property] += n
-			if l.broken[property] != nil {
-				broken[property]++
-			}
-		}
+		l.tally(checked, broken)
 	}
 	t.Logf("%d labs; checks: %v; labs that fail: %v", labs, checked, broken)
 	if len(checked) < 6 && !testing.Short() {
 		t.Error("a property was never checked")
+	}
+}
+
+// tally adds the lab's checks and its violations to the totals of each property.
+func (l *lab) tally(checked, broken map[string]int) {
+	for property, n := range l.checked { // map order is irrelevant: sums
+		checked[property] += n
+		if l.broken[property] != nil {
+			broken[property]++
+		}
 	}
 }

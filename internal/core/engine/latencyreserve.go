@@ -60,17 +60,19 @@ func (en *env) trainingCommitted(t *Task) int {
 }
 
 // latencyGPUs picks enough GPUs that run no training to cover the latency reserve. The caller excludes them from t's
-// backfill reservation.
-func (en *env) latencyGPUs(t *Task) (out []int) {
+// backfill reservation, so the GPUs that it already has are picked last.
+func (bf *backfill) latencyGPUs(t *Task) (out []int) {
 	isTraining := func(l *Lease) bool { return !l.task.Spec.Class.LatencySensitive() }
-	for _, g := range slices.Backward(en.cluster.GPUs) {
-		if 1000*len(out) >= t.milliReservedForInference() {
-			break
-		}
-		if en.hostAt(g.Host).Pool == t.pool.Name &&
-			en.cluster.Usable(g.Number) &&
-			!slices.ContainsFunc(en.leasesOnGPU(g.Number), isTraining) {
-			out = append(out, g.Number)
+	isOwn := func(g int) bool { return t.Reservation() != nil && slices.Contains(gpusOf(t.Reservation().Parts), g) }
+	for _, own := range []bool{false, true} {
+		for _, g := range slices.Backward(bf.cluster.GPUs) {
+			if 1000*len(out) >= t.milliReservedForInference() {
+				return out
+			}
+			isUsable := bf.hostAt(g.Host).Pool == t.pool.Name && bf.cluster.Usable(g.Number)
+			if isUsable && !slices.ContainsFunc(bf.holdersOf(g.Number, t), isTraining) && isOwn(g.Number) == own {
+				out = append(out, g.Number)
+			}
 		}
 	}
 	return out

@@ -154,7 +154,7 @@ func (rs *reserver) allClaimed(t *Task, reservations []*Reservation) bool {
 
 // chooseParts returns what to reserve for t outside the claims of the reservations ahead of it, or nil.
 func (rs *reserver) chooseParts(t *Task, ahead []*Reservation) []work.Part {
-	hidden := rs.latencyGPUs(t) // These are kept for latency-sensitive tasks.
+	hidden := rs.backfill.latencyGPUs(t) // These are kept for latency-sensitive tasks.
 	for _, r := range ahead {
 		claims := rs.claimOf(rs.tasks[r.Task], r.Parts)
 		for _, g := range rs.cluster.GPUs {
@@ -163,7 +163,7 @@ func (rs *reserver) chooseParts(t *Task, ahead []*Reservation) []work.Part {
 			}
 		}
 	}
-	defer rs.placer.hideForbidden(t)()
+	defer rs.hideFromPlacement(rs.backfill.unreservableGPUs(t))()
 	defer rs.hideFromPlacement(hidden)()
 
 	q := rs.placer.query(t)
@@ -218,7 +218,8 @@ func (rs *reserver) gatherFreeGPUs(r *Reservation, q placement.Query) []work.Par
 	for i, p := range parts {
 		parts[i].Slices = slices.Clone(p.Slices)
 		for _, g := range rs.hostAt(p.Host).GPUs {
-			isFree := rs.gpuAt(g).IsUnallocated() && rs.cluster.Usable(g) && !slices.Contains(gpusOf(parts), g)
+			isFree := rs.gpuAt(g).IsUnallocated() && len(rs.backfill.brieflyParkedOn(g, t)) == 0 &&
+				rs.cluster.Usable(g) && !slices.Contains(gpusOf(parts), g)
 			if isFree && rs.cluster.ModelOf(g) == rs.cluster.ModelOf(p.Slices[0].GPU) {
 				rs.replaceLastToBeFree(t, parts[i], g)
 			}
@@ -236,7 +237,7 @@ func (rs *reserver) gatherFreeGPUs(r *Reservation, q placement.Query) []work.Par
 func (rs *reserver) replaceLastToBeFree(t *Task, p work.Part, free int) {
 	last, lastEnd := -1, work.Time(0)
 	for i, s := range p.Slices {
-		for _, l := range rs.leasesOnGPU(s.GPU) {
+		for _, l := range rs.backfill.holdersOf(s.GPU, t) {
 			if end := rs.backfill.expectedEnd(l); rs.blocks(l, t) && end > lastEnd {
 				last, lastEnd = i, end
 			}
@@ -250,7 +251,7 @@ func (rs *reserver) replaceLastToBeFree(t *Task, p work.Part, free int) {
 // blockedGPUs counts the GPUs of parts on which t has to wait for a task to end.
 func (rs *reserver) blockedGPUs(t *Task, parts []work.Part) (n int) {
 	for _, g := range gpusOf(parts) {
-		if slices.ContainsFunc(rs.leasesOnGPU(g), func(l *Lease) bool { return rs.blocks(l, t) }) {
+		if slices.ContainsFunc(rs.backfill.holdersOf(g, t), func(l *Lease) bool { return rs.blocks(l, t) }) {
 			n++
 		}
 	}
@@ -289,24 +290,25 @@ func (rs *reserver) set(t *Task, parts []work.Part, before work.TaskID) {
 	own := t.Reservation()
 	parts = rs.withCPUAndMemory(t, parts)
 	f := ReservationSet{Task: t.ID, Parts: parts, Before: before, Since: rs.now, KeptMilli: rs.keptMilli(t, parts)}
+	parksEnd := rs.backfill.firstShortParkEnd(t, parts)
 	if own != nil {
 		sameResources := func(a, b work.Part) bool { return a.Host == b.Host && a.CPUMilli == b.CPUMilli && a.MemMiB == b.MemMiB }
 		f.Since = cmp.Or(own.Since, rs.now)
 		f.Renewed = slices.Equal(gpusOf(parts), gpusOf(own.Parts))
 		isUnchanged := f.Renewed && slices.EqualFunc(parts, own.Parts, sameResources) && f.KeptMilli == own.KeptMilli
-		if isUnchanged && before == rs.nextAfter(own) && rs.now < own.reviewAt() {
+		if isUnchanged && before == rs.nextAfter(own) && rs.now < own.reviewAt() && own.reviewAt() <= parksEnd {
 			rs.enforceReservation(own)
 			return
 		}
 	}
 
-	f.ReviewAt = rs.now.Add(maxReviewInterval)
+	f.ReviewAt = min(rs.now.Add(maxReviewInterval), parksEnd)
 	if at := rs.backfill.readyAt(t, parts, rs.backfill.expectedEnd); at < someday && len(gpusOf(parts)) > 0 {
 		f.At = at
 		f.ReviewAt = min(f.ReviewAt, max(at, rs.now.Add(reviewInterval)))
 	}
 	for _, g := range gpusOf(parts) {
-		for _, l := range rs.leasesOnGPU(g) {
+		for _, l := range rs.backfill.holdersOf(g, t) {
 			changesAt := l.task.Backfill.Until // It can be preempted from then on.
 			if rs.blocks(l, t) {
 				changesAt = rs.endlessFrom(l)

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"sort"
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/engine/booking"
@@ -164,7 +165,7 @@ func specChangeFromCurrent(t *Task, pool string) SpecChanged {
 }
 
 // validateChange checks the spec that would result from a change. Operators are exempt from the pool's priority rules
-// and from checkExtension.
+// and from whyNoExtension.
 func (tc *taskControl) validateChange(t *Task, change *SpecChanged, operator bool) error {
 	proposed := *t // the task as it would be
 	proposed.Spec = change.ApplyTo(t.Spec)
@@ -184,21 +185,39 @@ func (tc *taskControl) validateChange(t *Task, change *SpecChanged, operator boo
 	case operator || t.lease == nil || !longerLimit(limit, t.RunTimeLimit()):
 		return nil
 	}
-	return tc.checkExtension(&proposed)
+	if obstacle := tc.whyNoExtension(&proposed); obstacle != "" {
+		return work.Conflictf("%s: %s, or ask an operator", obstacle, tc.describeLongestLimit(t))
+	}
+	return nil
 }
 
 // longerLimit reports whether time limit a is longer than b, where 0 means unlimited.
 func longerLimit(a, b time.Duration) bool { return b != 0 && (a == 0 || a > b) }
 
-// checkExtension rejects a time limit that would run into another tenant's reservation or booking.
-func (tc *taskControl) checkExtension(t *Task) error {
+// describeLongestLimit advises the longest time limit, in whole minutes more, that a task's user could set.
+func (tc *taskControl) describeLongestLimit(t *Task) string {
+	const searched = 365 * 24 * time.Hour
+	proposed := *t
+	proposed.Spec = new(*t.Spec)
+	minutes := sort.Search(int(searched/time.Minute), func(n int) bool {
+		proposed.Spec.MaxRuntime = t.RunTimeLimit() + time.Duration(n+1)*time.Minute
+		return tc.whyNoExtension(&proposed) != ""
+	})
+	if minutes == 0 {
+		return "keep its limit of " + work.FormatDuration(t.RunTimeLimit())
+	}
+	return "set a limit of at most " + work.FormatDuration(t.RunTimeLimit()+time.Duration(minutes)*time.Minute)
+}
+
+// whyNoExtension says which reservation or booking of another tenant a task's time limit would run into, or returns "".
+func (tc *taskControl) whyNoExtension(t *Task) string {
 	// ends is the latest time at which the task would free its GPUs, including its grace period.
 	ends := never
 	if m := t.RunTimeLimit(); m > 0 {
 		ends = tc.now.Add(m - t.LimitUsed(tc.now) + tc.grace(t))
 	}
 	holds := func(gpu int) bool {
-		return slices.ContainsFunc(tc.leasesOnGPU(gpu), func(l *Lease) bool { return l.Task == t.ID })
+		return t.lease.Parts[0].heldBeforeParking(gpu) || slices.ContainsFunc(tc.leasesOnGPU(gpu), func(l *Lease) bool { return l.Task == t.ID })
 	}
 
 	for _, p := range tc.pools.all {
@@ -212,22 +231,27 @@ func (tc *taskControl) checkExtension(t *Task) error {
 			if r.ExpectedAt(tc.now) != 0 {
 				when = ", from about " + r.At.Text()
 			}
-			return work.Conflictf("the GPUs of task %d are reserved for task %d of %s%s, "+
-				"and this extension would delay it: request less time, or ask an operator",
-				t.ID, r.Task, reservingSpec.Tenant, when)
+			return fmt.Sprintf("the GPUs of task %d are reserved for %s%s, and this extension would delay it",
+				t.ID, tc.nameFor(tc.tasks[r.Task], t), when)
 		}
+	}
+
+	// A borrower of several GPUs would have a reservation, had t not been parked.
+	isWideBorrower := func(l *Lease) bool {
+		return (l.tenant() != t.Tenant() || t.Backfill.For == l.Task) && l.milli() > 1000 && !l.task.IsModelWorker() && t.mayReclaimFrom(l)
+	}
+	if anyGPU(t.lease.Parts[0].originalParts(), func(g int) bool { return slices.ContainsFunc(tc.leasesOnGPU(g), isWideBorrower) }) {
+		return fmt.Sprintf("task %d is parked, and this extension could delay the task that has borrowed its GPUs; it is judged anew after a wake", t.ID)
 	}
 
 	for _, b := range tc.bookings.All() {
 		if b.Tenant != t.Tenant() && tc.now < b.From && ends > b.From && // It would run into another tenant's booking.
-			tc.placer.latestStart(t, b) < t.StartedAt && // With this limit it could not have started there.
+			(t.Spec.NoPreempt || tc.placer.latestStart(t, b) < t.StartedAt) && // With this limit it could not have started there.
 			slices.ContainsFunc(b.GPUs, holds) {
-			return work.Conflictf(
-				"%s has booked GPUs of task %d from %s, and this extension would overlap the booking: request less time, or ask an operator",
-				b.Tenant, t.ID, b.From.Text())
+			return fmt.Sprintf("%s has booked GPUs of task %d from %s, and this extension would overlap the booking", b.Tenant, t.ID, b.From.Text())
 		}
 	}
-	return nil
+	return ""
 }
 
 // enforceTimeLimit stops a task that has reached its time limit. The task fails unless it has requeues left.

@@ -156,6 +156,7 @@ func (ts *taskStore) index(t *Task) {
 		ts.arrays[t.Array] = a
 	}
 	a.tasks = append(a.tasks, t.ID)
+	a.anySucceeded = a.anySucceeded || t.State == work.Succeeded
 }
 
 func idempotencyKey(s *work.Spec) string { return s.Tenant + "\x00" + s.IdempotencyKey }
@@ -217,6 +218,9 @@ func (ts *taskStore) applyStateChanged(f StateChanged) {
 			t.pool.departures.add(ts.now)
 		}
 		ts.leases.detach(t)
+		if t.Array != 0 && t.State == work.Succeeded {
+			ts.arrays[t.Array].anySucceeded = true
+		}
 		ts.notifyDependents(t)
 		ts.trackEndHooks(t)
 	}

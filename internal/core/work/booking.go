@@ -15,6 +15,9 @@ type Booking struct {
 	From   Time   `json:"from"`
 	To     Time   `json:"to"`
 	By     string `json:"by"` // who made the booking
+
+	// OpenGPUs are those of GPUs that the tenant's quota limit would not let it use. Others may start on them.
+	OpenGPUs []int `json:"open,omitempty"`
 }
 
 // Overlaps reports whether two bookings are in the same pool and overlap in time.

@@ -61,6 +61,7 @@ func (s *bookingAPI) makeBooking(ctx context.Context, in *struct{ Body apitype.B
 		From:     from,
 		Duration: duration,
 		By:       callerFrom(ctx).String(),
+		Operator: callerFrom(ctx).seesAllTenants(),
 	})
 	if err != nil {
 		return nil, err

@@ -171,7 +171,11 @@ func describeCluster(f engine.Fact) string {
 		return fmt.Sprintf("pool %s is configured, mode %s", f.Pool.Name, f.Pool.Mode)
 	case engine.Booked:
 		b := f.Booking
-		return fmt.Sprintf("%s has booked %s from %s to %s", b.Tenant, work.GPUList(b.GPUs), b.From.Text(), b.To.Text())
+		text := fmt.Sprintf("%s has booked %s from %s to %s", b.Tenant, work.GPUList(b.GPUs), b.From.Text(), b.To.Text())
+		if len(b.OpenGPUs) > 0 {
+			text += "; others may use " + work.GPUList(b.OpenGPUs) + " while its tasks fill its quota limit"
+		}
+		return text
 	case engine.BookingReviewed:
 		if f.UnusedSince == 0 {
 			return fmt.Sprintf("booking %d is in use", f.ID)

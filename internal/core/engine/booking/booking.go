@@ -117,6 +117,14 @@ func (c *Calendar) GPUs(b *Entry) []int {
 	return slices.DeleteFunc(slices.Clone(b.GPUs), removed)
 }
 
+// KeptGPUs is like GPUs, without those that are open to other tenants.
+func (c *Calendar) KeptGPUs(b *Entry) []int {
+	if len(b.OpenGPUs) == 0 {
+		return c.GPUs(b)
+	}
+	return slices.DeleteFunc(slices.Clone(c.GPUs(b)), func(n int) bool { return slices.Contains(b.OpenGPUs, n) })
+}
+
 // Snapshot returns the bookings, which are valid until the next Apply.
 func (c *Calendar) Snapshot() Entries { return c.state }
 
