@@ -44,7 +44,8 @@ type Files struct {
 	FreeBytes  func() int64 // of the disk that holds RunDir
 
 	mu        sync.Mutex
-	nextSweep time.Time // back-off after a sweep that could not free enough
+	nextSweep time.Time  // back-off after a sweep that could not free enough
+	heaviest  tenantLogs // the tenant that has had the most log data during this shortage
 }
 
 // RemovePurged deletes all files of the tasks that the engine has purged.
@@ -59,53 +60,83 @@ func (f *Files) RemovePurged() (err error) {
 	return err
 }
 
-// tenantLogs are the logs of one tenant's ended tasks, the oldest first.
+// tenantLogs are the logs of one tenant's tasks.
 type tenantLogs struct {
-	dirs  []string
-	bytes int64
+	tenant     string
+	bytes      int64    // of all its tasks
+	ended      []string // the directories of those that have ended, the oldest first
+	endedBytes int64
+}
+
+func (t *tenantLogs) compare(o *tenantLogs) int { return cmp.Compare(t.bytes, o.bytes) }
+
+func (t *tenantLogs) hasNothingToFree() bool {
+	return t.endedBytes < minTenantBytes || len(t.ended) == 0
 }
 
 // FreeDiskSpace deletes the logs of ended tasks while the disk is nearly full. It always picks the oldest log of the
-// tenant with the most log data.
+// tenant with the most log data, running tasks included. If all of those logs would not end the shortage, only the tenant
+// that has had the most during it loses any.
 func (f *Files) FreeDiskSpace() (err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	began := time.Now()
-	if f.FreeBytes() >= MinFree || began.Before(f.nextSweep) {
+	if f.FreeBytes() >= MinFree {
+		f.heaviest = tenantLogs{}
 		return nil
 	}
-	tenants := f.endedLogs()
+	if began.Before(f.nextSweep) {
+		return nil
+	}
+	tenants := f.logs()
 	listDuration := time.Since(began)
-	for f.FreeBytes() < MinFree+headroom {
-		largest := &tenantLogs{}
-		for _, t := range tenants { // map order is irrelevant: any of the largest will do
-			if t.bytes > largest.bytes && len(t.dirs) > 0 {
-				largest = t
-			}
+	attainable := f.FreeBytes()
+	for _, t := range tenants {
+		if t.bytes > f.heaviest.bytes {
+			f.heaviest = *t
 		}
-		if largest.bytes < minTenantBytes { // Other data fills the disk. Back off, so that sweeps use at most 2 % of a core.
+		if !t.hasNothingToFree() {
+			attainable += t.endedBytes
+		}
+	}
+	if attainable < MinFree+headroom {
+		tenants = slices.DeleteFunc(tenants, func(t *tenantLogs) bool { return t.tenant != f.heaviest.tenant })
+	}
+
+	for f.FreeBytes() < MinFree+headroom {
+		tenants = slices.DeleteFunc(tenants, (*tenantLogs).hasNothingToFree)
+		if len(tenants) == 0 { // Other data fills the disk. Back off, so that sweeps use at most 2 % of a core.
 			f.nextSweep = began.Add(50 * listDuration)
 			break
 		}
-		largest.bytes -= tasklog.Size(largest.dirs[0])
-		err = errors.Join(err, tasklog.Discard(largest.dirs[0]))
-		largest.dirs = largest.dirs[1:]
+		largest := slices.MaxFunc(tenants, (*tenantLogs).compare)
+		size := tasklog.Size(largest.ended[0])
+		largest.bytes -= size
+		largest.endedBytes -= size
+		err = errors.Join(err, tasklog.Discard(largest.ended[0]))
+		largest.ended = largest.ended[1:]
 	}
 	return err
 }
 
-func (f *Files) endedLogs() map[string]*tenantLogs {
+func (f *Files) logs() (all []*tenantLogs) {
 	ids, _ := runner.IDsIn(f.RunDir) // It is missing on Kubernetes.
 	slices.SortStableFunc(ids, func(a, b runner.ID) int { return cmp.Compare(a.Task, b.Task) })
-	tenants := map[string]*tenantLogs{}
+	byTenant := map[string]*tenantLogs{}
 	for _, id := range ids {
-		if t := f.LookupTask(id.TaskID()); t.Ended {
-			dir := filepath.Join(f.RunDir, id.String())
-			logs := cmp.Or(tenants[t.Tenant], &tenantLogs{})
-			logs.dirs = append(logs.dirs, dir)
-			logs.bytes += tasklog.Size(dir)
-			tenants[t.Tenant] = logs
+		t, dir := f.LookupTask(id.TaskID()), filepath.Join(f.RunDir, id.String())
+		logs := byTenant[t.Tenant]
+		if logs == nil {
+			logs = &tenantLogs{tenant: t.Tenant}
+			byTenant[t.Tenant] = logs
+			all = append(all, logs)
+		}
+		size := tasklog.Size(dir)
+		logs.bytes += size
+		if t.Ended {
+			logs.ended = append(logs.ended, dir)
+			logs.endedBytes += size
 		}
 	}
-	return tenants
+	return all
 }

@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
+	"time"
 
 	"github.com/gpupool/gpupool/internal/core/work"
 )
@@ -44,11 +45,29 @@ func TestRemoveForgotten(t *testing.T) {
 
 func TestRelieve(t *testing.T) {
 	small, large := Task{Tenant: "small", Ended: true}, Task{Tenant: "large", Ended: true}
-	for shortMiB, want := range map[int]string{0: "12345", 1: "1245", 11: "125", 64: "2"} {
+	for shortMiB, want := range map[int]string{0: "12345", 1: "1245", 11: "125", 32: "2", 64: "12"} {
 		f := stored(t, small, Task{Tenant: "large"}, large, large, large)
 		f.FreeBytes = func() int64 { return MinFree + int64(50-10*len(holders(f.RunDir, "log-0"))-shortMiB)<<20 }
 		if err := f.FreeDiskSpace(); err != nil || holders(f.RunDir, "log-0") != want || holders(f.WorkDir, "checkpoint") != "12345" {
 			t.Errorf("%d MiB short: tasks %s have logs, %v; want %s, and all checkpoints", shortMiB, holders(f.RunDir, "log-0"), err, want)
+		}
+	}
+}
+
+func TestSmallerTenantLosesOutputOnlyToEndTheShortage(t *testing.T) {
+	for _, c := range []struct {
+		annEnded bool
+		shortMiB int
+		want     string
+	}{{false, 1, "23"}, {false, 40, "123"}, {true, 40, "1"}} {
+		ann := Task{Tenant: "ann", Ended: c.annEnded}
+		f := stored(t, Task{Tenant: "bob", Ended: true}, ann, ann)
+		f.FreeBytes = func() int64 { return MinFree + int64(30-10*len(holders(f.RunDir, "log-0"))-c.shortMiB)<<20 }
+		for range 2 {
+			f.nextSweep = time.Time{}
+			if err := f.FreeDiskSpace(); err != nil || holders(f.RunDir, "log-0") != c.want {
+				t.Errorf("%+v: tasks %s have logs, %v", c, holders(f.RunDir, "log-0"), err)
+			}
 		}
 	}
 }
