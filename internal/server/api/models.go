@@ -151,7 +151,7 @@ func (s *modelAPI) usageIn(ctx context.Context, q PeriodQuery) (rows []apitype.K
 		return nil, "", err
 	}
 	if q == (PeriodQuery{}) {
-		return s.Models.UsageByKey(), s.otherServersNote("totals", p), nil
+		return s.Models.UsageByKey(), joinNotes(s.otherServersNote("totals", p), s.Models.History.Totals.AllTimeLacks()), nil
 	}
 	rows, notes, err := s.Models.History.Totals.Sum(ctx, p)
 	return rows, joinNotes(notes...), err

@@ -61,8 +61,10 @@ type Log struct {
 	dirty  bool // there are unsynced writes
 	failed bool // the last write failed
 	closed bool
+	torn   bool // the file ends within a line
 
-	firstDropped, lastDropped time.Time
+	opened  time.Time
+	dropped [2]int64 // see Dropped; in Unix nanoseconds
 }
 
 // Open opens the log in dir, which it creates if necessary.
@@ -79,12 +81,35 @@ func Open(dir string, o Options) (*Log, error) {
 		return nil, err
 	}
 	l.out.Filename = filepath.Join(dir, l.slotFile(n))
-	f, err := os.OpenFile(l.out.Filename, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600) // Fail now, not at the first request.
+	f, err := os.OpenFile(l.out.Filename, os.O_CREATE|os.O_APPEND|os.O_RDWR, 0o600) // Fail now, not at the first request.
 	if err != nil {
 		_ = l.lock.Close()
 		return nil, fmt.Errorf("the audit log cannot be written: %w", err)
 	}
+	l.opened = time.Now()
+	l.loadDropped()
+	l.torn = endsWithinLine(f)
 	return l, f.Close()
+}
+
+func endsWithinLine(f *os.File) bool {
+	if _, err := f.Seek(-1, io.SeekEnd); err != nil { // It is empty.
+		return false
+	}
+	last, _ := io.ReadAll(f)
+	return string(last) != "\n"
+}
+
+// writeLine first ends a line that a full disk or a crash has torn, which would otherwise swallow this one.
+func (l *Log) writeLine(b []byte) error {
+	if l.torn {
+		if _, err := l.out.Write([]byte("\n")); err != nil {
+			return err
+		}
+	}
+	n, err := l.out.Write(append(b, '\n'))
+	l.torn = err != nil && n > 0
+	return err
 }
 
 // slotFile returns the name of the current file of writer slot n.
@@ -112,7 +137,7 @@ func (l *Log) lockSlot() (n int, err error) {
 }
 
 // Add appends an entry, whose JSON should have the keys "at", "tenant" and "by" for queries. A write failure is logged
-// once and does not fail the request. A full disk will stop the journal, and so the server, anyway.
+// once and does not fail the request.
 func (l *Log) Add(e any) {
 	b, err := json.Marshal(e)
 	l.mu.Lock()
@@ -121,7 +146,7 @@ func (l *Log) Add(e any) {
 		err = fs.ErrClosed
 	}
 	if err == nil {
-		_, err = l.out.Write(append(b, '\n'))
+		err = l.writeLine(b)
 		l.dirty = true
 	}
 	if err != nil && !l.failed {
@@ -129,8 +154,7 @@ func (l *Log) Add(e any) {
 	}
 	l.failed = err != nil
 	if l.failed {
-		l.lastDropped = time.Now()
-		l.firstDropped = cmp.Or(l.firstDropped, l.lastDropped)
+		l.noteDropped(time.Now())
 	}
 }
 

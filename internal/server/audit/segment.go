@@ -148,10 +148,3 @@ func firstEntryTime(path string) time.Time {
 	}
 	return time.Time{}
 }
-
-// Dropped returns the times of the first and the last entry that this process could not write, or zero times.
-func (l *Log) Dropped() (first, last time.Time) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.firstDropped, l.lastDropped
-}

@@ -123,10 +123,15 @@ func (f *folder) store(date string, d *openDay) error {
 // begin folds what was logged before a start, and records what that lacks.
 func (f *folder) begin(s *start) error {
 	ix := f.ix
+	backedUp := ix.BackedUp
 	ix.beginAfterRestore(s)
+	ix.beginAfterFullDisk(s)
 	lastFolded := ix.Span.Last
 	if err := f.foldAll(func(x audit.Segment) int64 { return s.sizes[x.ID] }); err != nil {
 		return err
+	}
+	if !backedUp.IsZero() && ix.Span.Last.After(backedUp) { // The log has survived the restore, unlike the usage of all time.
+		ix.addGap(gap{backedUp, ix.Span.Last, unsaved})
 	}
 	missing := volume{max(s.allTime.Requests-ix.Folded.Requests, 0), max(s.allTime.Tokens-ix.Folded.Tokens, 0)}
 	known := cmp.Or(ix.Missing, &volume{})

@@ -89,6 +89,7 @@ const (
 	unlogged    cause = "unlogged"
 	restored    cause = "restored"
 	lostIndex   cause = "lost_index"
+	unsaved     cause = "unsaved" // concerns only the usage of all time
 )
 
 func newIndex() *index {
@@ -158,6 +159,16 @@ func (ix *index) beginTerm(s *start) {
 		ix.addGap(gap{ix.Span.Last, s.at, otherLeader})
 	}
 	ix.Term = s.term
+}
+
+// beginAfterFullDisk records the entries that the previous server dropped. If it could not record them itself, it could
+// not save the usage of all time either.
+func (ix *index) beginAfterFullDisk(s *start) {
+	isRecorded := func(g gap) bool { return g.Cause == unlogged && !g.To.Before(s.dropped.To) }
+	if !s.dropped.To.IsZero() && !slices.ContainsFunc(ix.Gaps, isRecorded) {
+		ix.addGap(gap{s.dropped.From, s.dropped.To, unlogged})
+		ix.addGap(gap{s.dropped.From, s.dropped.To, unsaved})
+	}
 }
 
 // forgetRotated drops the segments that have left the log.

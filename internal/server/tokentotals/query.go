@@ -136,6 +136,23 @@ func (t *Totals) LogLacks(p Period) []string {
 	return notes
 }
 
+// AllTimeLacks says which requests the usage of all time may have lost, or returns "".
+func (t *Totals) AllTimeLacks() string {
+	if t.start.Load() != nil {
+		t.Fold()
+	}
+	ix := t.storedIndex()
+	for i, g := range ix.Gaps {
+		if g.Cause == restored {
+			ix.Gaps[i].Cause = unsaved
+		}
+	}
+	if when := describeCause(ix.Gaps, unsaved, Period{}); when != "" {
+		return "the totals may lack requests " + when + ": the server stopped on a full disk, or was restored from a backup"
+	}
+	return ""
+}
+
 // OtherLeaders says when in a period a server with another data directory may have led, or returns "". What each server
 // stores for itself lacks that time.
 func (t *Totals) OtherLeaders(p Period) string {

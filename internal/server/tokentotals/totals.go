@@ -50,6 +50,7 @@ type start struct {
 	term    uint64
 	allTime volume
 	sizes   map[string]int64 // of the log's segments
+	dropped gap              // the entries that an earlier server could not log
 }
 
 // New returns the totals that lie beside a request log. It reads nothing. Without a log, they stay empty.
@@ -67,6 +68,7 @@ func New(requests *audit.Log) *Totals {
 func (t *Totals) Begin(allTime apitype.ModelUsage, term uint64) {
 	s := &start{at: time.Now(), term: term, sizes: map[string]int64{}}
 	s.allTime.add(allTime)
+	s.dropped.From, s.dropped.To = t.requests.Dropped()
 	segments, _ := t.requests.Segments() // The next update reports a log that cannot be read.
 	defer segments.Close()
 	for _, segment := range segments {
@@ -177,6 +179,7 @@ func (t *Totals) storedIndex() *index {
 	ix, _ := readIndex(t.dir) // update reports the error.
 	if s != nil {
 		ix.beginTerm(s)
+		ix.beginAfterFullDisk(s)
 	}
 	return ix
 }

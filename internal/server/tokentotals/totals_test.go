@@ -241,3 +241,35 @@ func BenchmarkThirtyDays(b *testing.B) {
 		must(b, err)
 	}
 }
+
+func TestLossIsReportedAfterARestart(t *testing.T) {
+	drop := func(f *fixture) { f.requests.Add(func() {}) } // It cannot be encoded.
+	for name, c := range map[string]struct {
+		beforeRestart   func(*fixture)
+		period, allTime bool
+	}{
+		"clean":      {func(*fixture) {}, false, false},
+		"full disk":  {drop, true, true},
+		"freed disk": {func(f *fixture) { drop(f); f.Fold() }, true, false},
+		"restore":    {func(f *fixture) { must(t, MarkRestored(f.data, april.Add(time.Hour))); f.add(april.Add(oneDay), 1) }, false, true},
+		"torn line": {func(f *fixture) {
+			file, err := os.OpenFile(filepath.Join(f.data, "requests", "requests.jsonl"), os.O_APPEND|os.O_WRONLY, 0)
+			must(t, err)
+			fmt.Fprint(file, `{"at":`)
+			must(t, file.Close())
+		}, false, false},
+	} {
+		f := newFixture(t)
+		f.add(april, 0)
+		f.Fold()
+		c.beforeRestart(f)
+		must(t, f.requests.Close())
+		f.open()
+		f.Begin(apitype.ModelUsage{}, 0)
+		f.add(april, 2)
+		allTime := f.AllTimeLacks()
+		if exact, period := f.ask(april, time.Now().Add(time.Hour)); !exact || (period != "") != c.period || (allTime != "") != c.allTime {
+			t.Errorf("%s: exact is %t, a period is told %q, and all time %q", name, exact, period, allTime)
+		}
+	}
+}
