@@ -33,11 +33,11 @@ var h100 = sync.OnceValue(func() *gpu.Geometry {
 // fixture is an engine with pool p and the tenants ann and bob. Its site completes every command immediately.
 type fixture struct {
 	Reader
-	t   *testing.T
+	t   testing.TB
 	now work.Time
 }
 
-func newFixture(t *testing.T, hosts ...gpu.HostInfo) *fixture {
+func newFixture(t testing.TB, hosts ...gpu.HostInfo) *fixture {
 	e := engine.New(engine.Config{Models: []*gpu.Geometry{h100()}})
 	f := &fixture{t: t, now: work.TimeOf(time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC))}
 	f.Reader = NewReader(&State{Engine: e, Ledger: accounting.NewLedger(e), Rollouts: &rollout.Controller{}})

@@ -136,7 +136,7 @@ func (st *State) headOf(scope Scope, l *foldedList, limit int) apitype.TaskRows 
 	}
 	out := apitype.TaskRows{Rows: []apitype.TaskRow{}, Tasks: l.tasks, More: len(l.rows) - len(head)}
 	progress := map[work.TaskID]*apitype.Progress{}
-	for i, task := range st.taskList(scope, head) {
+	for i, task := range st.taskList(scope, head, true /* isFirstPage */) {
 		array := head[i].Array
 		if array != 0 && progress[array] == nil {
 			progress[array] = st.arrayProgress(head[i])

@@ -30,6 +30,8 @@ type State struct {
 
 	ReadClocks func() Clocks // nil means that they agree
 
+	positions listedPositions
+
 	samples      atomic.Pointer[map[sliceKey]apitype.Use]
 	rejectedPods atomic.Pointer[[]apitype.RejectedPods]
 }

@@ -65,7 +65,7 @@ func (r Reader) findTasks(scope Scope, f TaskFilter, cursor uint64, limit int) [
 			break
 		}
 	}
-	return st.taskList(scope, found)
+	return st.taskList(scope, found, cursor == 0)
 }
 
 // afterCursor yields the tasks from the start of a page, in the filter's order. It does not scan earlier pages.
@@ -87,17 +87,16 @@ func idBefore(id uint64) work.TaskID { return work.TaskID(max(id, 1) - 1) }
 
 // taskList converts tasks and adds their queue positions. It fills in only those pending reasons that need no placement
 // search.
-func (st *State) taskList(scope Scope, tasks []*engine.Task) []apitype.Task {
+func (st *State) taskList(scope Scope, tasks []*engine.Task, isFirstPage bool) []apitype.Task {
 	out := make([]apitype.Task, len(tasks))
-	positions := map[string]map[work.TaskID]int{}
+	if isFirstPage {
+		st.positions = listedPositions{}
+	}
 	for i, t := range tasks {
 		out[i] = st.taskToAPI(t)
-		switch pool := t.Spec.Pool; {
+		switch {
 		case t.Eligible(): // It is queued, and waits only for resources or its turn.
-			if positions[pool] == nil {
-				positions[pool] = st.Positions(pool)
-			}
-			out[i].Position = positions[pool][t.ID]
+			out[i].Position = st.positionOf(t)
 			if why := st.WhyBlocked(t); why.Code != "" {
 				out[i].Reason = reasonToAPI(why)
 			} else if t.GathersGPUs() {
