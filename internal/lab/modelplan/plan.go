@@ -113,6 +113,7 @@ func Make(ctx context.Context, o Options) (_ *Plan, err error) {
 		return nil, err
 	}
 
+	log.NoteCountIfAny(shortenPauses(log.Requests), "%d pauses of over a week without a request were shortened to a week.")
 	replayed := sample(log.Requests)
 	log.NoteCountIfAny(len(log.Requests)-len(replayed),
 		"The log is long, so 20 stretches of 10,000 requests from all over it were replayed, and %d requests were not.")

@@ -104,6 +104,21 @@ func (p *planner) loadModels(ctx context.Context, specs []apitype.ModelSpec, log
 	return nil
 }
 
+// shortenPauses moves requests forward so that none follows a pause of over a week, and counts those pauses. Idle time
+// costs the simulation CPU time too, and one mistyped date could add years of it.
+func shortenPauses(log []workload.LLMRequest) (n int) {
+	const longest = 7 * 24 * time.Hour
+	var removed time.Duration
+	for i := 1; i < len(log); i++ {
+		if pause := log[i].At - removed - log[i-1].At; pause > longest {
+			removed += pause - longest
+			n++
+		}
+		log[i].At -= removed
+	}
+	return n
+}
+
 // sample shortens a long log to bound the simulation's cost. It divides the log into equal parts and concatenates one
 // window of consecutive requests from each, which preserves rates and bursts. Each window starts at a random offset, so
 // that the windows do not all fall at the same time of day.
