@@ -212,7 +212,7 @@ func (a *app) showToken(t apitype.NewToken) error {
 		a.PrintErrf("%s, which expires %s; it is shown only once. Use it with: export %s=…\n",
 			describeToken(t.TokenInfo), expiryText(t.TokenInfo), variable)
 		if t.Expires != nil {
-			a.PrintErrf("rotate it before then: gpupool tokens rotate %s%s\n", t.ID, alternative)
+			a.PrintErrf("before then, create a new one, or an admin can rotate it: gpupool tokens rotate %s%s\n", t.ID, alternative)
 		}
 		if t.OldUntil != nil {
 			a.PrintErrf("the old value is valid until %s\n", t.OldUntil.Format(time.RFC3339))

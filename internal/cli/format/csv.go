@@ -5,9 +5,12 @@ import (
 	"fmt"
 	"io"
 	"iter"
+	"os"
 	"reflect"
 	"strings"
 	"time"
+
+	"golang.org/x/term"
 )
 
 // CSV writes structs as they arrive. columns are the JSON keys of their fields, separated by spaces.
@@ -20,6 +23,8 @@ func CSV[T any](out io.Writer, records iter.Seq2[T, error], columns string) erro
 	}
 	w := csv.NewWriter(out)
 	defer w.Flush()
+	file, isFile := out.(*os.File)
+	onTerminal := isFile && term.IsTerminal(int(file.Fd()))
 	_ = w.Write(head) // The writer keeps its first error.
 	for record, err := range records {
 		if err != nil {
@@ -31,7 +36,11 @@ func CSV[T any](out io.Writer, records iter.Seq2[T, error], columns string) erro
 			if t, ok := value.(time.Time); ok {
 				value = t.Format(time.RFC3339Nano)
 			}
-			row = append(row, fmt.Sprint(value))
+			cell := fmt.Sprint(value)
+			if onTerminal { // A file or a pipe gets the exact text.
+				cell = Printable(cell)
+			}
+			row = append(row, cell)
 		}
 		EscapeFormulas(row)
 		_ = w.Write(row)

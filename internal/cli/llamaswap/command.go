@@ -35,7 +35,7 @@ func (s section) readCommand(n *input.Node, key string) ([]string, error) {
 	if err := s.decodeValue(withText(n, commentLine().ReplaceAllString(n.Text, "")), key, &text); err != nil || n.Null {
 		return nil, err // An absent command is not an error here.
 	}
-	const maxBytes = 64 << 10 // the limit of a model definition; also bounds the lexer's memory
+	const maxBytes = 64 << 10 // bounds the lexer's memory
 	if len(text) > maxBytes {
 		return nil, n.Errorf("%s: expected a command of at most %d KiB, got %d KiB: move it into a script",
 			key, maxBytes>>10, len(text)>>10)
