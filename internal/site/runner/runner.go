@@ -210,6 +210,8 @@ type Suspender interface {
 type Supervisor interface {
 	// PinnedDevices returns the devices that a suspended member must resume on, or nil if any will do.
 	PinnedDevices(id ID) []string
+	// CloseFence keeps a suspended member from opening its own GPUs until it is resumed. Without a fence it does nothing.
+	CloseFence(id ID) error
 	// Warn adds a line to the standard error of a running member.
 	Warn(ctx context.Context, id ID, text string) error
 }

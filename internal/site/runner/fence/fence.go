@@ -40,17 +40,7 @@ func (g Group) Deny(devices []Device) error {
 	if list, err := os.ReadFile(filepath.Join(g.Dir, "devices.list")); err != nil || strings.TrimSpace(string(list)) != "a *:* rwm" {
 		return errors.Join(fmt.Errorf("the parent of cgroup %s already restricts devices", g.Dir), err)
 	}
-	rules, err := os.OpenFile(filepath.Join(g.Dir, "devices.deny"), os.O_WRONLY, 0)
-	if err != nil {
-		return err
-	}
-	defer rules.Close()
-	for _, d := range devices {
-		if _, err := fmt.Fprintf(rules, "c %d:%d rwm", d.Major, d.Minor); err != nil {
-			return err
-		}
-	}
-	return nil
+	return g.writeRules("devices.deny", devices)
 }
 
 // JoinThread moves the calling thread into a v1 group, for a program that it is about to execute. Moving

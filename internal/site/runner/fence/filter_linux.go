@@ -101,6 +101,81 @@ func attachFilter(dir string, deny []Device) error {
 	return nil
 }
 
+// attachSecondFilter adds a filter to the one that Deny attached, unless there are two already.
+func attachSecondFilter(dir string, deny []Device) error {
+	group, err := os.Open(dir)
+	if err != nil {
+		return err
+	}
+	defer group.Close()
+	ids, err := attachedFilters(group)
+	if err != nil || len(ids) > 1 {
+		return err
+	}
+	if len(ids) == 0 {
+		return fmt.Errorf("cgroup %s has no device filter", dir)
+	}
+	fd, err := openFilter(ids[0]) // Detaching needs this call, so attach nothing where it is forbidden.
+	if err != nil {
+		return err
+	}
+	unix.Close(fd) //nolint:errcheck // only opened
+	return attachFilter(dir, deny)
+}
+
+// detachSecondFilter undoes attachSecondFilter.
+func detachSecondFilter(dir string) error {
+	group, err := os.Open(dir)
+	if err != nil {
+		return err
+	}
+	defer group.Close()
+	ids, err := attachedFilters(group)
+	if err != nil || len(ids) < 2 {
+		return err
+	}
+	fd, err := openFilter(ids[1])
+	if err != nil {
+		return err
+	}
+	defer unix.Close(fd) //nolint:errcheck // only opened
+	_, err = bpf(unix.BPF_PROG_DETACH, &struct{ target, program, kind uint32 }{uint32(group.Fd()), uint32(fd), unix.BPF_CGROUP_DEVICE})
+	if err != nil {
+		return fmt.Errorf("cannot detach the eBPF device filter from %s: %w", dir, err)
+	}
+	return nil
+}
+
+// attachedFilters returns the IDs of a cgroup's own device filters, in the order in which they were attached.
+func attachedFilters(group *os.File) ([]uint32, error) {
+	ids := make([]uint32, 64) // BPF_CGROUP_MAX_PROGS
+	var pinned runtime.Pinner
+	defer pinned.Unpin()
+	pinned.Pin(&ids[0])
+	query := struct {
+		target, kind, queryFlags, attachFlags uint32
+		ids                                   uint64
+		count, _                              uint32
+		_                                     [4]uint64 // Newer kernels write a revision into these fields.
+	}{
+		target: uint32(group.Fd()),
+		kind:   unix.BPF_CGROUP_DEVICE,
+		ids:    uint64(uintptr(unsafe.Pointer(&ids[0]))), //nolint:gosec // It is pinned.
+		count:  uint32(len(ids)),
+	}
+	if _, err := bpf(unix.BPF_PROG_QUERY, &query); err != nil {
+		return nil, fmt.Errorf("cannot list the eBPF device filters of %s: %w", group.Name(), err)
+	}
+	return ids[:query.count], nil
+}
+
+func openFilter(id uint32) (fd int, err error) {
+	if fd, err = bpf(unix.BPF_PROG_GET_FD_BY_ID, &id); err != nil {
+		return 0, fmt.Errorf("cannot open eBPF device filter %d: %w", id, err)
+	}
+	return fd, nil
+}
+
 // bpf calls bpf(2). attr is the leading fields of the command's member of union bpf_attr.
 func bpf[T any](command uintptr, attr *T) (int, error) {
 	for {

@@ -53,6 +53,21 @@ func OtherGPUs(root string, nodes []string) (deny []Device, err error) {
 	return deny, nil
 }
 
+// OwnGPUs returns the GPUs among a task's device nodes. root is prefixed to all paths.
+func OwnGPUs(root string, nodes []string) (own []Device, err error) {
+	for _, node := range nodes {
+		if _, err := strconv.Atoi(strings.TrimPrefix(node, "/dev/nvidia")); err != nil {
+			continue // All GPUs share a node such as /dev/nvidiactl.
+		}
+		d, err := deviceAt(root + node)
+		if err != nil {
+			return nil, err
+		}
+		own = append(own, d)
+	}
+	return own, nil
+}
+
 // migDevices lists the capability devices of all MIG instances that a GPU can have.
 func migDevices(root string, gpuMinor, capsMajor uint32) (devices []Device, err error) {
 	table, err := os.ReadFile(root + "/proc/driver/nvidia-caps/mig-minors")

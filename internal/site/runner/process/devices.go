@@ -4,6 +4,7 @@ import (
 	"errors"
 	"os"
 
+	"github.com/gpupool/gpupool/internal/site/runner"
 	"github.com/gpupool/gpupool/internal/site/runner/fence"
 	"github.com/gpupool/gpupool/internal/site/shim/protocol"
 )
@@ -49,4 +50,47 @@ func (r *Runner) planFence(l *protocol.Launch) {
 	if !f.Parent.V1 {
 		l.Cgroup = l.Fence.Dir
 	}
+}
+
+// CloseFence implements runner.Supervisor. The server changes the cgroup itself, so it works under a shim of any release.
+func (r *Runner) CloseFence(id runner.ID) error {
+	dir := r.dir(id)
+	group, own, err := fenceOf(dir)
+	if err != nil || len(own) == 0 {
+		return err
+	}
+	// The file comes first, so that no crash leaves a closed fence that Resume does not know of.
+	if err := os.WriteFile(dir.Path(protocol.FileFenceClosed), nil, 0o600); err != nil {
+		return err
+	}
+	if err := group.Close(own); err != nil {
+		_ = group.Open(own) // A fence that could not be closed must not fail the resume.
+		return errors.Join(err, os.Remove(dir.Path(protocol.FileFenceClosed)))
+	}
+	return nil
+}
+
+// openFence undoes CloseFence, if that was called.
+func openFence(dir protocol.Dir) error {
+	if !dir.Has(protocol.FileFenceClosed) {
+		return nil
+	}
+	group, own, err := fenceOf(dir)
+	if err != nil {
+		return err
+	}
+	if err := group.Open(own); err != nil {
+		return err
+	}
+	return os.Remove(dir.Path(protocol.FileFenceClosed))
+}
+
+// fenceOf returns a member's fence and the GPUs inside it. There are none if it is not fenced.
+func fenceOf(dir protocol.Dir) (fence.Group, []fence.Device, error) {
+	var l protocol.Launch
+	if err := dir.Read(protocol.FileSpec, &l); err != nil || l.Fence == nil {
+		return fence.Group{}, nil, err
+	}
+	own, err := fence.OwnGPUs(l.Fence.Root, l.Spec.DeviceNodes)
+	return l.Fence.Group, own, err
 }

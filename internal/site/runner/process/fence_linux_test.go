@@ -133,6 +133,35 @@ for node in nvidiactl nvidia[0-9] nvidia-caps/*; do env -i /bin/cat $node 2>&1 |
 	}
 }
 
+// A closed fence denies a task its own GPU. A resume opens that GPU again, and no other.
+func TestClosedFence(t *testing.T) {
+	const script = `cd "$0"; for step in closed open; do until [ -e $step ]; do sleep 0.01; done; printf '%s:' $step
+for node in dev/nvidiactl dev/nvidia[0-9]; do cat $node 2>&1 | grep -q 'not permitted' || printf ' %s' ${node##*/}; done; echo; touch $step.done; done`
+	for version, v1 := range map[string]bool{"v1": true, "v2": false} {
+		t.Run(version, func(t *testing.T) {
+			root := deviceTree(t)
+			r, ctx := newTestRunner(t, Options{Fence: &Fence{Root: root, Parent: testCgroup(t, v1)}})
+			s := runner.Spec{ID: runner.ID{Task: 1, Epoch: 1}, Command: []string{"sh", "-c", script, root},
+				Devices: []string{"GPU-1"}, GPUs: []driver.Device{{Index: 1, Minor: 1}}, DeviceNodes: []string{"/dev/nvidiactl", "/dev/nvidia1"}}
+			await := func(done func() bool) {
+				for !done() && ctx.Err() == nil {
+					time.Sleep(time.Millisecond)
+				}
+			}
+			check(t, r.Start(ctx, s))
+			await(func() bool { st, _ := r.Status(s.ID); return st.State == runner.Running })
+			check(t, errors.Join(r.CloseFence(s.ID), r.CloseFence(s.ID))) // A restarted server closes it again.
+			check(t, os.WriteFile(root+"/closed", nil, 0o600))
+			await(func() bool { _, err := os.Stat(root + "/closed.done"); return err == nil })
+			check(t, r.Resume(ctx, s.ID, nil, nil))
+			check(t, os.WriteFile(root+"/open", nil, 0o600))
+			if got, want := outputOf(ctx, t, r, s.ID), "closed: nvidiactl\nopen: nvidiactl nvidia1"; got != want {
+				t.Errorf("got %q, want %q", got, want)
+			}
+		})
+	}
+}
+
 // Where there is no fence, a task runs all the same, with the machine's numbers or with UUIDs.
 func TestUnfenced(t *testing.T) {
 	for want, o := range map[string]Options{

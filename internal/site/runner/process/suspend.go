@@ -80,9 +80,12 @@ func (r *Runner) PinnedDevices(id runner.ID) []string {
 
 // Resume implements runner.Suspender.
 func (r *Runner) Resume(ctx context.Context, id runner.ID, oldDevices, devices []string) error {
-	_, procs, err := r.processes(id)
+	dir, procs, err := r.processes(id)
 	if err != nil {
 		return err
+	}
+	if err := openFence(dir); err != nil {
+		return fmt.Errorf("member %s is still fenced from its GPUs: %w", id, err)
 	}
 	return procs.Thaw(ctx, oldDevices, devices)
 }

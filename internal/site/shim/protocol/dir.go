@@ -44,6 +44,7 @@ const (
 	FileOOM            = "oom"        // created by conmon when a container exceeds its memory limit
 	FileMovable        = "movable"    // exists while the member is suspended and could resume on other GPUs
 	FilePolls          = "polls.json" // exists while it is suspended: periodic network requests that must not resume it
+	FileFenceClosed    = "fenced"     // exists while it is suspended and its fence denies its own GPUs too
 	DirWork            = "work"       // its default working directory, if it runs as the server's user
 )
 
@@ -167,6 +168,7 @@ func (d Dir) Clear() error {
 	for _, name := range []string{
 		FileSpec, // It goes first, because without it the member is unknown.
 		FileState, FileStop, "." + FileStop, FileLock, FileExit, "." + FileExit, FileInit, FileOOM, FileMovable, FilePolls, FileSocket,
+		FileFenceClosed,
 	} {
 		if err := os.Remove(d.Path(name)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
