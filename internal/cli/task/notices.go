@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"slices"
 	"sync"
 	"time"
 
@@ -31,7 +32,7 @@ func noticeOf(ctx context.Context, api *client.Client, id uint64) (taskNotice, e
 			return taskNotice{t.State, t.LimitWarning, t.LimitWarning}, nil
 		}
 		x, err := api.Explain(ctx, id)
-		if code := work.Code(x.Code); code == work.WaitWake || code == work.WaitLimit || code == work.WaitGuarantee {
+		if wakeMustWait(x.Code) {
 			return taskNotice{t.State, x.Code, x.Message}, err
 		}
 		return taskNotice{state: t.State}, err
@@ -99,4 +100,9 @@ func printNotices(ctx context.Context, w io.Writer, id uint64, poll func() (task
 		}
 		last = n
 	}
+}
+
+// wakeMustWait reports whether a parked task's reason code says that it was woken, and cannot resume yet.
+func wakeMustWait(code string) bool {
+	return slices.Contains([]work.Code{work.WaitWake, work.WaitLimit, work.WaitGuarantee}, work.Code(code))
 }

@@ -38,6 +38,13 @@ only your own tasks, by expected start, unless you give --everyone.`,
 				return err
 			}
 			slices.SortStableFunc(tasks, byExpectedStart)
+			if !a.Structured() { // Programs take every task in the JSON for a queued one.
+				waking, err := tasksWaitingToWake(ctx, api, q)
+				if err != nil {
+					return err
+				}
+				tasks = append(tasks, waking...)
+			}
 			return a.Print(tasks, func(w io.Writer, wide bool) {
 				a.queueTable(w, tasks, wide)
 				mentionRejected(ctx, a.Err, api, q)
@@ -48,6 +55,13 @@ only your own tasks, by expected start, unless you give --everyone.`,
 	c.Flags().StringVar(&q.Pool, "pool", "", "only tasks in this pool")
 	c.Flags().BoolVar(&q.Everyone, "everyone", false, "include other users' tasks (default: true for tables)")
 	return c
+}
+
+// tasksWaitingToWake lists the parked tasks that were woken, and wait like queued ones.
+func tasksWaitingToWake(ctx context.Context, api *client.Client, q client.TaskQuery) ([]apitype.Task, error) {
+	q.States = []string{"parked"}
+	parked, err := client.All(api.Tasks(ctx, q))
+	return slices.DeleteFunc(parked, func(t apitype.Task) bool { return t.State != "parked" || !wakeMustWait(t.Reason.Code) }), err
 }
 
 // byPosition orders tasks by pool and queue position, and puts those that have none last.
@@ -83,11 +97,14 @@ func (a *app) queueTable(w io.Writer, tasks []apitype.Task, wide bool) {
 		if t.Position > 0 {
 			position = strconv.Itoa(t.Position)
 		}
+		if t.State == "parked" {
+			position = "waking"
+		}
 		if len(sweeps[t.Array]) > 1 {
 			position += " (" + sweeps.State(t) + ")"
 		}
 		reason := format.Reason(t.Reason)
-		if !wide && width == 0 {
+		if !wide && width == 0 && t.State != "parked" { // The end of a waking task's reason says what it waits for.
 			reason = format.Truncate(reason, 80)
 		}
 		rows = append(rows, []string{sweeps.Ref(t), owner(t), "", t.Pool, t.Priority, t.Request, position, format.Ago(t.Submitted), format.StartTime(t, time.Now()), reason})

@@ -121,7 +121,11 @@ func (a *app) actionCmd(name, verb, short, long, message string) *cobra.Command 
 		return api.Act(ctx, id, verb)
 	}
 	describe := func(ref string, t apitype.Task) string {
-		return strings.NewReplacer("ID", ref, "STATE", t.State).Replace(message)
+		text := strings.NewReplacer("ID", ref, "STATE", t.State).Replace(message)
+		if verb == "wake" && t.State == "parked" && wakeMustWait(t.Reason.Code) {
+			text += ", but cannot resume yet: " + format.Reason(t.Reason)
+		}
+		return text
 	}
 	c := &cobra.Command{
 		Use:   name + " TASK...",

@@ -173,8 +173,12 @@ type Viewer struct {
 	ListsAllTasks bool      // other tenants' tasks may be named to it
 }
 
-// ReasonFor is StateReason, followed by the options that its viewer has to start the task.
+// ReasonFor is StateReason, followed by the options that its viewer has to start the task. For a woken task, it says what
+// that waits for.
 func (e *Engine) ReasonFor(t *Task, v Viewer) work.Reason {
+	if t.IsParked() && t.WakeRequested && t.hasOpenLease() {
+		return e.explainer.forViewer(v).whyParked(t)
+	}
 	if !t.IsQueued() {
 		return t.Reason
 	}

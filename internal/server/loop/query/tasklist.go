@@ -104,6 +104,8 @@ func (st *State) taskList(scope Scope, tasks []*engine.Task, isFirstPage bool) [
 			} else if t.Reason.Msg == "" {
 				out[i].Reason = apitype.Reason{Code: string(work.WaitTurn), Message: "queued; show the task to see why"}
 			}
+		case t.IsParked() && t.WakeRequested && i < maxExplained:
+			out[i].Reason = reasonToAPI(st.ReasonFor(t, scope.viewer()))
 		case !t.IsQueued(): // It keeps its stored reason.
 		case t.OnHold || t.Deferred || i < maxExplained: // A hold or a future start time is cheap to explain.
 			out[i].Reason = reasonToAPI(st.ReasonFor(t, scope.viewer()))

@@ -138,10 +138,10 @@ func (st *State) submittedTask(first *engine.Task) apitype.Task {
 	return out
 }
 
-// taskWithReason converts a task, and adds the reason why it is queued.
+// taskWithReason converts a task, and adds the reason why it is queued, or has not woken yet.
 func (st *State) taskWithReason(t *engine.Task, reader engine.Viewer) apitype.Task {
 	out := st.taskToAPI(t)
-	if t.IsQueued() {
+	if t.IsQueued() || t.IsParked() && t.WakeRequested {
 		out.Reason = reasonToAPI(st.ReasonFor(t, reader))
 	}
 	out.Borrowed = st.DescribeBorrowing(t)
