@@ -70,4 +70,6 @@ type ActivityReports interface {
 	// ReportActivity reports that a program is in use, even if its GPUs are idle. For a suspended program, wakeReason
 	// describes the pending request, and the report is repeated until the program is resumed.
 	ReportActivity(o work.Owner, wakeReason string)
+	// WaitsForJob reports whether a parked task was woken, and cannot take its GPUs back from whoever has them.
+	WaitsForJob(o work.Owner) bool
 }

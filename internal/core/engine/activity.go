@@ -64,6 +64,12 @@ func (e *Engine) MayParkIdle(id work.TaskID) bool {
 	return detachedShell || policyParks && (t.Suspended() || e.idle.parkable(t))
 }
 
+// WakeIsBlocked reports whether a parked task was woken, has no GPUs yet, and is not preempting anyone for them.
+func (e *Engine) WakeIsBlocked(id work.TaskID) bool {
+	t := e.tasks[id]
+	return t != nil && t.IsParked() && t.inQueue && !t.isPreempting()
+}
+
 // Suspended reports whether the task is parked, being parked or being woken.
 func (t *Task) Suspended() bool {
 	return t.IsParked() || t.IsRunning() && t.lease != nil && !t.canCompute()

@@ -99,6 +99,12 @@ func (r siteReporter) MayPark(o work.Owner) (may bool) {
 	return may
 }
 
+// WaitsForJob implements site.ActivityReports.
+func (r siteReporter) WaitsForJob(o work.Owner) (waits bool) {
+	r.loop.Inspect(func(x *engine.Engine) { waits = x.WakeIsBlocked(o.Task) })
+	return waits
+}
+
 // ReportActivity implements site.ActivityReports.
 // The program is in use even if its GPUs are idle. If it is suspended, wakeReason describes the pending request.
 func (r siteReporter) ReportActivity(o work.Owner, wakeReason string) {

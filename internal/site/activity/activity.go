@@ -4,7 +4,8 @@
 // It is not a proxy. The kernel accepts connections and queues data for a frozen process, and this package samples
 // the kernel's counters. A request wakes the program, unless it is a periodic poll: then only the receiving
 // process is thawed, answers without its GPUs, and is frozen again. A misclassification therefore costs a needless
-// wake or a short delay, but never loses a response. DESIGN.md explains the rules.
+// wake or a short delay, but never loses a response. While a woken program waits for its GPUs, its web server answers
+// in the same way. DESIGN.md explains the rules.
 //
 // A sample costs one socket dump for each network namespace and a few reads for each process. Candidates for
 // parking are sampled once a second, parked programs five times a second, and others not at all.
@@ -38,6 +39,10 @@ type Target struct {
 	// OnActivity is called when the program is in use. If it is parked, wakeReason describes the pending request.
 	// Otherwise wakeReason is empty.
 	OnActivity func(wakeReason string)
+	// WaitsForJob reports whether the program was woken, and cannot take its GPUs back from whoever has them.
+	WaitsForJob func() bool
+	// CloseFence keeps the parked program from opening its GPUs until it is resumed, if it has a fence.
+	CloseFence func() error
 }
 
 // Watcher watches the programs of one machine.
@@ -194,34 +199,52 @@ func (w *Watcher) run() {
 }
 
 // sample checks one locked program for activity, and unlocks it. A running program is skipped unless it is due.
-// If a parked program has polls to answer, a goroutine takes over the lock until they are answered.
+// If a parked program has requests to answer, a goroutine takes over the lock until they are answered.
 func (w *Watcher) sample(p *program, cache socketCache, due bool) {
-	var polledPIDs []int
+	var answer func()
 	switch {
 	case p.samplingPaused.Load(): // It is being suspended, resumed or released.
 	case p.parkedAt.IsZero(): // It is running.
 		if due {
 			w.sampleRunning(p, cache)
 		}
-	case p.wakeReason == "" && len(p.pids) > 0: // It is parked, and no wake has been requested yet.
-		polledPIDs = p.sampleParked(time.Now(), w.sockets(cache, p))
+	case len(p.pids) == 0:
+	case p.wakeReason == "": // It is parked, and no wake has been requested yet.
+		if polled := p.sampleParked(time.Now(), w.sockets(cache, p)); len(polled) > 0 && p.wakeReason == "" {
+			answer = func() { p.answerPolls(w.ctx, polled) }
+		}
+	default: // It waits for its GPUs.
+		if servers := p.sampleWaiting(time.Now(), w.sockets(cache, p)); len(servers) > 0 {
+			answer = func() {
+				w.closeFence(p)
+				p.serveWhileWaiting(w.ctx, servers)
+			}
+		}
 	}
 
 	reportAndUnlock := func() {
 		defer p.mu.Unlock()
-		if p.wakeReason != "" && time.Since(p.reportedAt) >= repeatInterval {
-			p.reportedAt = time.Now()
-			p.OnActivity(p.wakeReason)
-		}
+		p.reportWake()
 	}
-	if len(polledPIDs) == 0 || p.wakeReason != "" {
+	if answer == nil {
 		reportAndUnlock()
 		return
 	}
 	w.wg.Go(func() {
-		p.answerPolls(w.ctx, polledPIDs)
+		answer()
 		reportAndUnlock()
 	})
+}
+
+// closeFence tries once in each wait. If it fails, the program is served as on a host without fences.
+func (w *Watcher) closeFence(p *program) {
+	if p.fenceTried {
+		return
+	}
+	p.fenceTried = true
+	if err := p.CloseFence(); err != nil {
+		w.log.Warn("cannot fence a waiting task from its lent GPUs; it is only frozen when it loads CUDA", "pid", p.rootPID, "err", err)
+	}
 }
 
 func (w *Watcher) sampleRunning(p *program, cache socketCache) {

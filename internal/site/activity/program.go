@@ -48,6 +48,8 @@ type program struct {
 	parkedAt       time.Time     // zero while it runs
 	wakeReason     string        // describes the request for which it must be woken
 	reportedAt     time.Time     // when wakeReason was last reported
+	waitingSince   time.Time     // time of the first sample after wakeReason was set
+	fenceTried     bool          // CloseFence was called since then
 	warned         bool          // its sockets could not be read, which has been logged
 }
 
@@ -223,12 +225,14 @@ func (p *program) markRunning() {
 		os.Remove(p.stateFile) //nolint:errcheck // there is none if it was not parked
 	}
 	if p.wakeReason != "" {
-		// Sampling stopped when the wake was requested, so the time since then must not count as missed polls.
+		// Nothing was sampled while it was being resumed, so that time must not count as missed polls.
 		p.polls.postpone(time.Since(p.sampledAt))
 	}
 	p.parkedAt = time.Time{}
 	p.wakeReason = ""
 	p.reportedAt = time.Time{}
+	p.waitingSince = time.Time{}
+	p.fenceTried = false
 	p.cpu = nil
 }
 

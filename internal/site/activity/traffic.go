@@ -37,6 +37,7 @@ type connection struct {
 	received, segments, sent int64 // counter values that were already turned into requests
 	firstRequestReported     bool
 	closed                   bool
+	web                      bool      // it is taken for HTTP or TLS, as when its client began with a whole request
 	pinged                   bool      // the program has sent a ping, so a pong is expected
 	pendingSince             time.Time // arrival time of the unanswered request; zero if there is none
 }
@@ -116,6 +117,7 @@ func (c *connection) update(now time.Time, s tcpSocket, parked bool) (r request,
 	r.totalBytes = int(bytesIn)
 	r.bytesPerSegment = int(bytesIn / max(s.segments-c.segments, 1))
 	r.pong = bytesIn <= pingSize && (c.pinged || bytesOut > 0)
+	c.web = c.web || s.sent == 0 && s.received >= minRequestSize
 	c.received = s.received
 	c.segments = s.segments
 	c.firstRequestReported = true

@@ -50,6 +50,13 @@ func (w *watch) watchActivity(request work.Command) {
 		},
 		MayPark: func() bool { return reporter.MayPark(owner) },
 		// For a parked task, wakeReason describes the incoming request for which it should be resumed.
-		OnActivity: func(wakeReason string) { reporter.ReportActivity(owner, wakeReason) },
+		OnActivity:  func(wakeReason string) { reporter.ReportActivity(owner, wakeReason) },
+		WaitsForJob: func() bool { return reporter.WaitsForJob(owner) },
+		CloseFence: func() error {
+			if s := w.executor.supervisor(id); s != nil {
+				return s.CloseFence(id)
+			}
+			return nil
+		},
 	}, maybeParked)
 }

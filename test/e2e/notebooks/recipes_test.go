@@ -24,12 +24,12 @@ import (
 )
 
 // newJupyterLab is a lab of one GPU whose user has Jupyter, set up to contact nothing outside.
-func newJupyterLab(t *testing.T) *idleLab {
+func newJupyterLab(t *testing.T, config string) *idleLab {
 	t.Helper()
 	hosttest.Long(t)
 	bin := hosttest.Jupyter(t)
 	t.Parallel()
-	l := newIdleLab(t, "1xH100-80GB", "")
+	l := newIdleLab(t, "1xH100-80GB", config)
 	l.path = bin + ":" + l.path
 	l.write(".jupyter/jupyter_server_config.json", jupyterConfig)
 	return l
@@ -93,15 +93,22 @@ func (b notebookTab) runCell(index int, want string) {
 	})
 }
 
-// TestRecipeJupyterLab: a notebook that is open in a browser lends its GPU, and a cell gets it back.
-func TestRecipeJupyterLab(t *testing.T) {
-	l := newJupyterLab(t)
+// openNotebook starts the recipe on a busy GPU, and opens a notebook of two cells. It also returns the URL.
+func (l *idleLab) openNotebook(first, second string) (notebookTab, string) {
+	l.T.Helper()
 	cell := `{"cell_type": "code", "id": %q, "source": %q, "metadata": {}, "outputs": [], "execution_count": null}`
 	l.write("work.ipynb", `{"nbformat": 4, "nbformat_minor": 5, "metadata": {"kernelspec": {"name": "python3", "display_name": "Python"}}, "cells": [`+
-		fmt.Sprintf(cell, "a", "x = 41; print('stored', x)")+","+fmt.Sprintf(cell, "b", "print('answer', x + 1)")+"]}")
+		fmt.Sprintf(cell, "a", first)+","+fmt.Sprintf(cell, "b", second)+"]}")
 	l.setLoad(0.9)
-	url := l.startCommand(harness.Recipe(t, "JupyterLab")[0]).awaitOutput(`http://127.0.0.1:[1-9]\d*/lab\?token=[0-9a-f]{48}`)
-	b := l.browse(strings.Replace(url, "/lab?", "/lab/tree/work.ipynb?", 1))
+	url := l.startCommand(harness.Recipe(l.T, "JupyterLab")[0]).awaitOutput(`http://127.0.0.1:[1-9]\d*/lab\?token=[0-9a-f]{48}`)
+	url = strings.Replace(url, "/lab?", "/lab/tree/work.ipynb?", 1)
+	return l.browse(url), url
+}
+
+// TestRecipeJupyterLab: a notebook that is open in a browser lends its GPU, and a cell gets it back.
+func TestRecipeJupyterLab(t *testing.T) {
+	l := newJupyterLab(t, "")
+	b, _ := l.openNotebook("x = 41; print('stored', x)", "print('answer', x + 1)")
 	b.runCell(0, "stored 41")
 
 	l.run("gpupool tenants create bob")
@@ -131,7 +138,7 @@ func TestRecipeJupyterLab(t *testing.T) {
 
 // TestRecipeKernel: heartbeats do not keep a kernel's GPU, a cell gets it back, and interrupts do not cancel it.
 func TestRecipeKernel(t *testing.T) {
-	l := newJupyterLab(t)
+	l := newJupyterLab(t, "")
 	l.write(".local/share/jupyter/kernels/gpu/kernel.json", harness.Recipe(t, "A Jupyter kernel")[0])
 	script, err := filepath.Abs("testdata/notebook/kernel.py")
 	harness.Must(l.T, err)
@@ -187,7 +194,7 @@ c.JupyterHub.bind_url, c.JupyterHub.hub_bind_url, c.ConfigurableHTTPProxy.api_ur
 
 // TestRecipeJupyterHub: two users share one GPU. The second is queued until the first is idle.
 func TestRecipeJupyterHub(t *testing.T) {
-	l := newJupyterLab(t)
+	l := newJupyterLab(t, "")
 	hosttest.RequirePrograms(t, "node")
 	l.write(".jupyter/jupyter_server_config.json", strings.Replace(jupyterConfig, `"port": 0, `, "", 1))
 	l.setLoad(0.9)
