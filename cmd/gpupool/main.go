@@ -83,6 +83,7 @@ func runCLI(env *cmdenv.Env) int {
 		UnlockGPUDevices:        releaseMachine,
 		GPUsWithoutMIGInstances: gpusWithoutMIGInstances,
 		LeaveCluster:            kubernetes.ReleaseCluster,
+		IsInCluster:             kubernetes.IsInstalled,
 	}
 	return cli.Main(ctx, env, os.Args[1:], top.Commands, ray.Commands, report.Commands, host.Commands, lab.Commands)
 }

@@ -2,13 +2,15 @@
 After an uninstall, a Job runs gpupool service remove --kubernetes, which ungates the queued pods and
 resumes the preempted jobs. The arguments are the rules of the server's ClusterRole and its pod. It
 runs after the deletion, so that the webhook is gone even if the Job cannot start. Argo CD takes it
-for a PostDelete hook, which is no part of a sync.
+for a PostDelete hook, which is no part of a sync. helm template prints it among the other objects,
+so it may also run beside a server: its variable makes it check that gpupool is gone.
 */}}
 {{- define "gpupool.cleanup" }}
 {{- $name := "gpupool-cleanup" }}
 {{- $server := deepCopy (last .) }}
 {{- $container := pick (first $server.containers) "name" "image" "imagePullPolicy" "env" "envFrom" "securityContext" "resources" }}
 {{- $_ := set $container "args" (list "service" "remove" "--kubernetes") }}
+{{- $_ := set $container "env" (append $container.env (dict "name" "GPUPOOL_ONLY_IF_UNINSTALLED" "value" "true")) }}
 {{- $pod := omit $server "volumes" "initContainers" }}
 {{- $_ := mergeOverwrite $pod (dict "containers" (list $container) "restartPolicy" "Never" "serviceAccountName" $name "terminationGracePeriodSeconds" 1) }}
 {{- if eq $pod.priorityClassName "gpupool" }}{{ $_ := unset $pod "priorityClassName" }}{{ end }}

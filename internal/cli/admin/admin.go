@@ -29,6 +29,8 @@ type Host struct {
 	GPUsWithoutMIGInstances func(ctx context.Context) []string
 	// LeaveCluster ungates the pods and resumes the jobs that gpupool holds in a Kubernetes cluster.
 	LeaveCluster func(ctx context.Context, kubeconfig string) (pods, jobs int, err error)
+	// IsInCluster reports whether gpupool's server is installed in a Kubernetes cluster.
+	IsInCluster func(ctx context.Context, kubeconfig string) (bool, error)
 }
 
 // app holds the commands of this package.

@@ -275,8 +275,22 @@ resumes suspended jobs. This needs cluster-admin permissions, but no gpupool ser
 	return c
 }
 
+// cleanupHookVariable is set by the chart's uninstall hook, which also runs when the output of helm template is applied.
+const cleanupHookVariable = "GPUPOOL_ONLY_IF_UNINSTALLED"
+
 // leaveCluster ungates the pods and resumes the jobs that gpupool holds in a cluster.
 func (a *app) leaveCluster(ctx context.Context, kubeconfig string) error {
+	if os.Getenv(cleanupHookVariable) != "" {
+		const byHand = "run gpupool service remove --kubernetes as a cluster admin"
+		installed, err := a.IsInCluster(ctx, kubeconfig)
+		if err != nil {
+			return fmt.Errorf("cannot tell whether gpupool is still installed, so nothing was changed: %w; to finish an uninstall, %s", err, byHand)
+		}
+		if installed {
+			fmt.Fprintln(a.Out, "gpupool is installed, so nothing was changed. To remove its scheduling gate all the same, "+byHand)
+			return nil
+		}
+	}
 	pods, jobs, err := a.LeaveCluster(ctx, kubeconfig)
 	if err != nil {
 		return err

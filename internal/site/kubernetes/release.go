@@ -2,11 +2,14 @@ package kubernetes
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
+	"net/http"
 	"time"
 
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/gpupool/gpupool/internal/site/kubernetes/kubeapi"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/multicluster"
@@ -23,6 +26,8 @@ var admissionObjectPaths = []string{
 	kubeapi.AdmissionAPI + "/mutatingadmissionpolicies/gpupool-jobs", kubeapi.AdmissionAPI + "/validatingadmissionpolicybindings/gpupool",
 	kubeapi.PolicyBinding + "-reruns", kubeapi.AdmissionAPI + "/mutatingadmissionpolicies/gpupool-reruns",
 }
+
+const statefulSetPath = "/apis/apps/v1/namespaces/gpupool/statefulsets/gpupool"
 
 // An API server keeps gating new pods for a moment after the webhook is removed, so ungating is repeated until no gated
 // pod has appeared for ungateQuietPeriod.
@@ -41,6 +46,27 @@ func ReleaseCluster(ctx context.Context, kubeconfig string) (pods, jobs int, err
 		return 0, 0, err
 	}
 	return releaseCluster(ctx, a)
+}
+
+// IsInstalled reports whether the server's StatefulSet exists, and is not being deleted.
+func IsInstalled(ctx context.Context, kubeconfig string) (bool, error) {
+	a, _, err := kubeapi.Connect(kubeconfig)
+	if err != nil {
+		return false, err
+	}
+	return isInstalled(ctx, a)
+}
+
+func isInstalled(ctx context.Context, a *kubeapi.Client) (bool, error) {
+	text, err := a.GetJSON(ctx, statefulSetPath)
+	if err != nil {
+		return false, kubeapi.IgnoreStatus(err, http.StatusNotFound)
+	}
+	var server metav1.PartialObjectMetadata
+	if err := json.Unmarshal(text, &server); err != nil {
+		return false, err
+	}
+	return server.DeletionTimestamp == nil, nil
 }
 
 func releaseCluster(ctx context.Context, a *kubeapi.Client) (pods, jobs int, err error) {

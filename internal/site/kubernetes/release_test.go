@@ -32,3 +32,25 @@ func TestLeaveReportsEveryFailure(t *testing.T) {
 		})
 	}
 }
+
+func TestIsInstalled(t *testing.T) {
+	for _, c := range []struct {
+		reply             any
+		installed, unsure bool
+	}{
+		{`{"spec": {"replicas": 0}}`, true, false},
+		{`{"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}}`, false, false},
+		{http.StatusNotFound, false, false},
+		{http.StatusForbidden, false, true},
+		{http.StatusServiceUnavailable, false, true},
+		{"<html>", false, true},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			api := kubetest.NewStub(t)
+			api.Reply("GET statefulsets/gpupool", c.reply)
+			if installed, err := isInstalled(t.Context(), api.Client); installed != c.installed || (err != nil) != c.unsure {
+				t.Errorf("%+v: got %t and %v", c, installed, err)
+			}
+		})
+	}
+}
