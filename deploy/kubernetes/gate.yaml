@@ -69,8 +69,12 @@ webhooks:
       'batch.kubernetes.io/job-tracking' in object.metadata.?finalizers.orValue([])
   - name: exits-with-zero
     expression: "object.status.?phase.orValue('') == 'Succeeded'"
+  # The server's own pod may be waiting for this one's CPU or memory. kube-scheduler does not say
+  # for whom it preempts, so all its victims are left to the next webhook.
+  - name: not-preempted-by-kube-scheduler
+    expression: "!object.status.?conditions.orValue([]).exists(c, c.type == 'DisruptionTarget' && c.status == 'True' && c.?reason.orValue('') == 'PreemptionByScheduler')"
 - name: disrupted.gpupool.dev
-  failurePolicy: Ignore # At worst the Job backs off or uses a retry, as it does without gpupool.
+  failurePolicy: Ignore # The Job then counts the pod. The server warns of a success when it is back.
   admissionReviewVersions: [v1]
   sideEffects: None
   timeoutSeconds: 5 # A kubelet reports its pods one after another.
@@ -83,8 +87,8 @@ webhooks:
     expression: >-
       has(oldObject.metadata.deletionTimestamp) && !(oldObject.status.?phase.orValue('') in ['Succeeded', 'Failed']) &&
       'batch.kubernetes.io/job-tracking' in object.metadata.?finalizers.orValue([])
-  - name: fails-by-disruption
-    expression: "object.status.?phase.orValue('') == 'Failed' && object.status.?conditions.orValue([]).exists(c, c.type == 'DisruptionTarget' && c.status == 'True')"
+  - name: ends-by-disruption
+    expression: "object.status.?phase.orValue('') in ['Succeeded', 'Failed'] && object.status.?conditions.orValue([]).exists(c, c.type == 'DisruptionTarget' && c.status == 'True')"
 ---
 # Only gpupool and cluster admins may remove the scheduling gate.
 apiVersion: admissionregistration.k8s.io/v1

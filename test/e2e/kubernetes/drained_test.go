@@ -26,18 +26,27 @@ type checkpointers struct {
 	jobs []string
 }
 
+// checkpointerPod runs a script that writes its history to the file $0.
+func checkpointerPod(script, job, restart, node string) object {
+	pod := withHome(template(1, "sh", "-c", script, "/home/"+job))
+	pod["restartPolicy"] = restart
+	pod["terminationGracePeriodSeconds"] = 120
+	pod["nodeSelector"] = object{labelHostname: node}
+	return pod
+}
+
+func (c guideCluster) createJobOf(name string, backoffLimit int, pod object) {
+	harness.Must(c.T, c.Create(c.ctx, object{
+		"apiVersion": "batch/v1", "kind": "Job", "metadata": object{"name": name, "namespace": "research"},
+		"spec": object{"backoffLimit": backoffLimit, "template": object{"spec": pod}},
+	}))
+}
+
 func (c guideCluster) startCheckpointers(name, node string) checkpointers {
 	x := checkpointers{guideCluster: c}
 	for _, restart := range []string{"Never", "OnFailure"} {
 		job := name + "-" + strings.ToLower(restart)
-		pod := withHome(template(1, "sh", "-c", checkpointer, "/home/"+job))
-		pod["restartPolicy"] = restart
-		pod["terminationGracePeriodSeconds"] = 120
-		pod["nodeSelector"] = object{labelHostname: node}
-		harness.Must(c.T, c.Create(c.ctx, object{
-			"apiVersion": "batch/v1", "kind": "Job", "metadata": object{"name": job, "namespace": "research"},
-			"spec": object{"backoffLimit": 0, "template": object{"spec": pod}},
-		}))
+		c.createJobOf(job, 0, checkpointerPod(checkpointer, job, restart, node))
 		x.jobs = append(x.jobs, job)
 	}
 	x.await("began")
@@ -59,6 +68,11 @@ func (x checkpointers) await(history string) {
 func (x checkpointers) drainAndFinish(node string) {
 	x.kubectl("drain", node, "--ignore-daemonsets", "--timeout=10m")
 	x.kubectl("uncordon", node)
+	x.checkFinished()
+}
+
+// checkFinished checks that the Jobs run again after one interruption, and complete.
+func (x checkpointers) checkFinished() {
 	for _, job := range x.jobs {
 		x.until(job+" has ended", func() bool { return x.jobHas("research", job, "Complete") || x.jobHas("research", job, "Failed") })
 		got := fmt.Sprint(x.history(job), "; complete: ", x.jobHas("research", job, "Complete"))

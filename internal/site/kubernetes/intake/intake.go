@@ -93,6 +93,7 @@ type Intake struct {
 	podRules         map[string]work.PodRules       // as last reported, by group
 	restoredOutside  map[string]bool                // namespaces; see restoreUnmanagedJobs
 	rerunEnsured     map[types.UID]bool             // see syncReruns
+	lostPodWhileDown map[string]bool                // by ownerKey; see warnOfFalseSuccesses
 	pdbsReadAt       time.Time
 	lostManagedLabel map[string]bool             // namespaces that were managed, and whether they have lost their label
 	stalled          map[work.TaskID]site.Status // as last reported
@@ -111,6 +112,7 @@ func New(deps Deps, q site.Queue) *Intake {
 		submitNextTick:       map[string]bool{},
 		splitReplicaGroups:   map[string]bool{},
 		lostManagedLabel:     map[string]bool{},
+		lostPodWhileDown:     map[string]bool{},
 		events:               make(chan podEvent, maxPendingEvents),
 		publishedAnnotations: map[string]string{},
 		claimCache:           map[string]podinfo.ClaimedGPUs{},
@@ -156,6 +158,9 @@ func (in *Intake) Run(ctx context.Context, wg *sync.WaitGroup) {
 		}
 		g.tasks = append(g.tasks, task)
 		knownJobPaths[g.Path] = true
+		if task.LostPodWhileDown {
+			in.lostPodWhileDown[ownerKey(g.Path)] = true
+		}
 	}
 	for _, path := range workload.SuspendableCollections() { // An earlier installation may have left suspended jobs, which have no pods.
 		if _, err := in.Evictor.ResumeAll(ctx, path, knownJobPaths); err != nil {

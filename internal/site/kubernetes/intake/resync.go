@@ -27,6 +27,7 @@ func (in *Intake) resync(ctx context.Context) {
 	in.Binder.ReleaseStaleClaims(ctx, in.Pods.IsGated)
 	in.syncNamespaces(ctx)
 	in.syncReruns(ctx)
+	in.warnOfFalseSuccesses(ctx)
 	in.syncDisruptionBudgets(ctx)
 	in.detectMissedDeletions(ctx)
 	in.endMembersOnUnreachableNodes(ctx)

@@ -26,6 +26,9 @@ import (
 // set, it is waiting for a replacement pod, and lastExit says how the previous one ended.
 type TaskPods struct {
 	site.Adopted
+	// LostPodWhileDown is set for a recovered task if one of its pods was deleted before this server began.
+	LostPodWhileDown bool
+
 	pods      []types.UID    // by member index; "" is an empty slot
 	succeeded map[int]uint32 // member index to the epoch (allocation number) in which it succeeded
 	abandoned bool           // its controller creates no more pods
@@ -69,8 +72,10 @@ func (t *Table) Restore(all []site.Adopted) {
 			if m := t.members[s.ID]; m != nil && m.pod != nil {
 				task.pods[i] = m.pod.UID
 				m.spec = s
+				task.LostPodWhileDown = task.LostPodWhileDown || m.pod.DeletionTimestamp != nil
 			} else if m == nil && p.Ungated { // Its pod disappeared while the server was down.
 				t.members[s.ID] = &member{spec: s, podMissingSince: time.Now(), updated: make(chan struct{})}
+				task.LostPodWhileDown = task.LostPodWhileDown || !p.SucceededEarly
 			}
 		}
 	}

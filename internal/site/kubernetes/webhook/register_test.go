@@ -33,3 +33,17 @@ func TestLeaderRegistersOnlyWhatDiffers(t *testing.T) {
 		unittest.Equal(t, name, api.TakeWrites(), "")
 	}
 }
+
+func TestStoppingServerUntracksTerminatingPods(t *testing.T) {
+	const tracked, deleted = `"finalizers": ["batch.kubernetes.io/job-tracking"]`, `"deletionTimestamp": "2026-01-01T00:00:00Z"`
+	api := kubetest.NewStub(t)
+	api.Reply("GET pods", `{"items": [{"metadata": {"namespace": "team", "name": "runs", `+tracked+`}},
+		{"metadata": {"namespace": "team", "name": "saves", `+tracked+`, `+deleted+`}},
+		{"metadata": {"namespace": "team", "name": "untracked", `+deleted+`}}]}`)
+	ctx, stop := context.WithCancel(t.Context())
+	stop()
+	s, err := webhook.Start(ctx, webhook.Options{Client: api.RESTClient, Address: "127.0.0.1:0", Log: slog.New(slog.DiscardHandler)})
+	kubetest.Must(t, err)
+	s.Close()
+	unittest.Equal(t, "writes", api.TakeWrites(), "PATCH pods/saves")
+}

@@ -162,6 +162,7 @@ func (s *Server) Close() {
 		s.http.Close() //nolint:errcheck // Nothing is left to do about it.
 	}
 	s.running.Wait()
+	s.untrackTerminatingPods()
 }
 
 // maintain repeats the registration, which renews certificates and repairs what a reinstall reset.
