@@ -12,6 +12,7 @@ import (
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/controlplane"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/nodetest"
+	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
 	"github.com/gpupool/gpupool/test/harness"
 )
 
@@ -75,4 +76,36 @@ func TestKubernetesRestore(t *testing.T) {
 	if !stillRuns() {
 		t.Error("the restore ended a Job that had started after the backup")
 	}
+}
+
+// TestKubernetesRollbackRestoresJobs goes back to 0.9.0 as the guide says. That release has no webhook for interrupted pods,
+// so a Job that kept this release's podReplacementPolicy would take an eviction for a success.
+func TestKubernetesRollbackRestoresJobs(t *testing.T) {
+	t.Parallel()
+	const guide = "## Upgrade and roll back"
+	c := newGuideCluster(t, controlplane.DefaultVersion())
+	c.real.AddVolume(c.real.Nodes[0])
+	c.helm("install", "gpupool", c.buildRelease(release09), "--create-namespace", "--set", "image="+nodetest.OldGpupool)
+	c.connect()
+	c.manageNamespace("research")
+	stillRuns := c.startJob("never")
+	x := checkpointers{c, []string{"train"}}
+	c.createJobOf("train", 6, checkpointerPod(checkpointer, "train", "OnFailure", "node1"))
+	x.await("began")
+	c.follow(guide, 0)
+	c.helm("upgrade", "gpupool", deployDir, "--set", "image="+nodetest.Gpupool, "--wait")
+	c.until("the new server has changed the Job", func() bool {
+		return strings.Contains(c.kubectl("-n", "research", "get", "jobs", "-l", podinfo.LabelDelayed), "train")
+	})
+	c.follow(guide, 1, "OLD_IMAGE="+nodetest.OldGpupool)
+	c.awaitImage(nodetest.OldGpupool)
+	c.until("the old server has the Job", func() bool {
+		return c.serverAddress(c.ctx) != "" && c.task(c.Client("http://"+c.Addr), "Job/train").State == "running"
+	})
+	if !stillRuns() || x.history("train") != "began" {
+		t.Fatalf("the upgrade or the rollback has interrupted a Job; train: %s", x.history("train"))
+	}
+	c.kubectl("drain", "node1", "--pod-selector", "job-name=train", "--timeout=10m")
+	c.kubectl("uncordon", "node1")
+	x.checkFinished()
 }
