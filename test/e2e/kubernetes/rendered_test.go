@@ -27,14 +27,14 @@ func TestKubernetesRenderedChart(t *testing.T) {
 	}
 	c.real.AddVolume(c.real.Nodes[0])
 	c.kubectl("create", "namespace", "gpupool")
-	apply()
+	apply("--server-side")
 	pool := c.connect()
 	c.manageNamespace("research")
 	stillRuns := c.startJob("first")
 	c.job("research", "second", 1, 1, "true")
 	c.until("the second Job is at the limit", func() bool { return c.task(pool, "Job/second").State == "queued" })
 
-	for _, flags := range [][]string{nil, {"--server-side"}} {
+	for _, flags := range [][]string{{"--server-side"}, nil} {
 		c.kubectl("-n", "gpupool", "delete", "job", "gpupool-cleanup") // It then runs again.
 		apply(flags...)
 		if _, gated := c.countPods("research"); gated != 1 || !stillRuns() {
