@@ -38,6 +38,8 @@ type Pin struct {
 	Model   int   // Copies of one model share no GPU.
 	GPUs    []int // where it runs; nil if it has yet to start
 	HeldMiB int64 // what it holds there
+
+	runs bool // it has started, on GPUs that are not known
 }
 
 // Packing is where the pins should be.
@@ -51,10 +53,10 @@ type Packing struct {
 }
 
 // loss is what a packing costs, the worst first.
-type loss struct{ firstCopies, furtherCopies, others, moves int }
+type loss struct{ running, firstCopies, furtherCopies, others, moves int }
 
 func (a loss) compareUnserved(b loss) int {
-	return cmp.Or(a.firstCopies-b.firstCopies, a.furtherCopies-b.furtherCopies, a.others-b.others)
+	return cmp.Or(a.running-b.running, a.firstCopies-b.firstCopies, a.furtherCopies-b.furtherCopies, a.others-b.others)
 }
 
 func (a loss) isBelow(b loss) bool { return cmp.Or(a.compareUnserved(b), a.moves-b.moves) < 0 }
@@ -226,9 +228,12 @@ func (s *pinSearch) place(n int, sofar loss) {
 	if pin.GPUs != nil {
 		return
 	}
-	if s.gpusOfModel(pin.Model) == nil {
+	switch {
+	case pin.runs:
+		sofar.running++
+	case s.gpusOfModel(pin.Model) == nil:
 		sofar.firstCopies++
-	} else {
+	default:
 		sofar.furtherCopies++
 	}
 	try(nil, sofar)

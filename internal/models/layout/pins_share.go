@@ -10,6 +10,7 @@ type Share struct {
 	Width  int
 	Least  float64 // the part of each GPU that it takes with its smallest KV cache
 	Pinned int     // copies that must stay awake
+	Awake  int     // copies that run, and so keep their memory if the pins do not all fit
 }
 
 // wholeGPU is the capacity that stands for a share of 1.
@@ -66,8 +67,8 @@ func fitShares(models []Share, gpus int) *Packing {
 		if m.Pinned == 0 {
 			in.Others = append(in.Others, m.size())
 		}
-		for range min(m.Pinned, maxCopies) {
-			in.Pins = append(in.Pins, Pin{Size: m.size(), Model: i})
+		for n := range min(m.Pinned, maxCopies) {
+			in.Pins = append(in.Pins, Pin{Size: m.size(), Model: i, runs: n < m.Awake})
 		}
 	}
 	return FitPins(in)

@@ -42,3 +42,12 @@ func TestSharesAreNotMerelyAdded(t *testing.T) {
 	unittest.Equal(t, "where that has no room", FewestGPUs([]Share{pin, wide}, 2), 1)
 	unittest.Equal(t, "who lacks it", LacksRoom([]Share{pin, wide}, 2), []bool{false, true})
 }
+
+func TestPinsThatRunKeepTheirMemory(t *testing.T) {
+	copies, further, other := Share{Width: 1, Least: 0.7, Pinned: 2}, Share{Width: 1, Least: 0.4, Pinned: 1}, Share{Width: 1, Least: 0.5}
+	unittest.Equal(t, "before any has started", LacksRoom([]Share{copies, further, other}, 2), []bool{true, false, false})
+	copies.Awake = 2
+	unittest.Equal(t, "with both copies running", LacksRoom([]Share{copies, further, other}, 2), []bool{false, true, true})
+	copies.Awake, further.Awake = 1, 1
+	unittest.Equal(t, "with one of each", LacksRoom([]Share{copies, further, other}, 2), []bool{true, false, false})
+}

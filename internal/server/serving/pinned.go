@@ -1,12 +1,15 @@
 package serving
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
 
+	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/models/cost"
 	"github.com/gpupool/gpupool/internal/models/layout"
+	"github.com/gpupool/gpupool/internal/models/phase"
 )
 
 // pinWarnings warns if the pinned models of a pool, however they are packed, leave no room for a model, or if it is pinned
@@ -21,8 +24,9 @@ func (s *Serving) pinWarnings(rm *resolvedModel, all []*resolvedModel) (warnings
 		return nil
 	}
 	var shares []layout.Share
+	statuses, _ := s.endpoint.Statuses()
 	for _, m := range sized {
-		shares = append(shares, m.share())
+		shares = append(shares, m.share(statuses[m.Name].Copies))
 	}
 	var otherPins, shutOut []string
 	pinsFit := true
@@ -76,10 +80,15 @@ func (rm *resolvedModel) unloadWarnings(all []*resolvedModel) (warnings []string
 	return warnings
 }
 
-func (rm *resolvedModel) share() layout.Share {
+func (rm *resolvedModel) share(copies []apitype.ModelCopy) layout.Share {
 	share := layout.Share{Width: max(rm.Memory.Devices, 1), Least: rm.leastShare()}
 	if rm.StaysAwake() {
 		share.Pinned = max(rm.MinCopies, 1)
+	}
+	for _, c := range copies {
+		if cmp.Or(c.Changes, c.State) == string(phase.Awake) {
+			share.Awake++
+		}
 	}
 	return share
 }
