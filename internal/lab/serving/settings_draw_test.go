@@ -69,6 +69,7 @@ func drawSettings(seed uint64) *settingsDraw {
 	if d.GPUs > 1 && rng.IntN(3) == 0 {
 		d.jobAt = lastChange + someTime(lastChange)
 	}
+	d.drawLongAnswers(seed)
 	return d
 }
 

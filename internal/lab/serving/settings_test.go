@@ -27,6 +27,9 @@ type settingsRun struct {
 	queued     []*request
 	watchAt    work.Time
 	failedAt   map[*request]work.Time
+	dispatches map[*request]dispatch
+	metLoad    map[*request]bool
+	grew       map[*simEngine]bool // it ended for its own model's KV cache
 	shutOut    map[*request]bool
 	stoppedFor map[string]work.Time // when an engine last ended for a model
 	jobStarted work.Time
@@ -36,6 +39,7 @@ func newSettingsRun(d *settingsDraw) *settingsRun {
 	r := &settingsRun{
 		pool: newPool(d.traffic, d.GPUs, d.costs, teamObjectives), draw: d,
 		failedAt: map[*request]work.Time{}, shutOut: map[*request]bool{}, stoppedFor: map[string]work.Time{},
+		dispatches: map[*request]dispatch{}, metLoad: map[*request]bool{}, grew: map[*simEngine]bool{},
 	}
 	r.definitions = r.inbox[0].(event.ModelsChanged).All
 	r.inbox = nil
@@ -68,10 +72,12 @@ func (r *settingsRun) Step(now work.Time, ev event.Event) []event.Command {
 	out := r.control.Step(now, ev)
 	if x, ok := ev.(event.RequestArrived); ok {
 		r.queued = append(r.queued, r.requests[x.Request])
+		r.noteArrival(r.requests[x.Request])
 	}
 	for _, c := range out {
 		switch c := c.(type) {
 		case event.DispatchRequest:
+			r.noteDispatch(now, c)
 			r.queued = without(r.queued, r.requests[c.Request])
 		case event.RejectRequest:
 			r.queued = without(r.queued, r.requests[c.Request])
@@ -79,6 +85,9 @@ func (r *settingsRun) Step(now work.Time, ev event.Event) []event.Command {
 		case event.Transition:
 			if c.Phase == phase.Stopped {
 				r.stoppedFor[c.ForModel] = now
+			}
+			if c.Phase == phase.Stopping && c.Code == event.Resized && c.ForModel == event.ModelOf(c.EngineName) {
+				r.grew[r.workers[c.Worker].engines[c.EngineName]] = true
 			}
 		}
 	}
@@ -131,7 +140,7 @@ func (r *settingsRun) checkServed(model int, from work.Time, yieldsToJob bool) s
 		}
 		next, _ := slices.BinarySearch(answers, req.arrival)
 		answersOthers := next < len(answers) && answers[next] <= r.endOf(req).Add(time.Minute) && !r.shutOut[req]
-		if req.generated > 0 || answersOthers || yieldsToJob && r.metJob(req) {
+		if req.generated > 0 || answersOthers || yieldsToJob && r.metJob(req) || r.metLongAnswer(req) {
 			failingSince = 0
 			continue
 		}
@@ -188,6 +197,7 @@ func (r *settingsRun) violation() string {
 	verdicts, besideJob := d.verdicts(d.GPUs), d.verdicts(d.GPUs-1)
 	all := []string{invariants.violation, d.checkWarnings(verdicts)}
 	for i, v := range verdicts {
+		all = append(all, r.checkPinWaits(i))
 		switch {
 		case v == mustFit:
 			all = append(all, r.checkServed(i, 0, besideJob[i] != mustFit))

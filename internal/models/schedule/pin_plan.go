@@ -184,6 +184,8 @@ func (p *pinPlan) addCopies(m *model) (pins []layout.Pin) {
 			pin.Size = x.engine.pinSize(pin.Class)
 			pin.GPUs = p.indexes(x.engine.slot)
 			pin.HeldMiB = x.engine.gpu.MiB()
+		} else if i == len(running) {
+			pin.GPUs, pin.HeldMiB = p.indexes(m.recalledOn), m.recalledToMiB
 		}
 		pins = append(pins, pin)
 		p.copies = append(p.copies, x)

@@ -125,7 +125,7 @@ func (r *recall) clearForWorker() {
 			}
 		}
 	}
-	if len(r.needy.queue) > 0 || !slices.ContainsFunc(workers, (*worker).hasPinned) {
+	if !slices.ContainsFunc(workers, (*worker).hasPinned) || len(r.needy.queue) > 0 && r.mayClose(enginesOf(workers)) {
 		r.needy.class.clearedWorkers = append(r.needy.class.clearedWorkers, workers...)
 	}
 }
@@ -165,7 +165,8 @@ func (r *recall) moveOff(e *engine) {
 func (r *recall) shrink(e *engine, toMiB int64) {
 	isOutOfTheWay := func(gpus slot) bool { return !gpus.overlaps(e.slot) && !sharesGPU(r.plan.indexes(gpus), r.place) }
 	if !r.startSuccessor(e, e.slot, toMiB) && !r.startElsewhere(e, isOutOfTheWay) && r.restart(e, event.Resized) {
-		e.model.recalledToMiB = toMiB
+		e.model.recalledToMiB, e.model.recalledOn = toMiB, e.slot
+		e.model.reserveSlot(e.slot)
 	}
 }
 
@@ -203,11 +204,15 @@ func (r *recall) startSuccessor(old *engine, gpus slot, mostMiB int64) bool {
 	return true
 }
 
-// restart ends a pin before it has a successor, and reports whether it did. A last copy ends only for a waiting request.
+// restart ends a pin before it has a successor, once it is idle, and reports whether it did. A last copy ends only for a
+// waiting request.
 func (r *recall) restart(e *engine, code string) bool {
 	m := e.model.current
 	mayNotReturn := m.failures > 0 || e.outdated()
 	if mayNotReturn || m.hasEngine((*engine).isPinInFlux) || e.isLastPinnedCopy() && len(r.needy.queue) == 0 {
+		return false
+	}
+	if pin := []*engine{e}; !r.mayClose(pin) || !r.quiesce(pin) {
 		return false
 	}
 	r.beginMove(&move{from: e, why: r.because(code)}, restarting)

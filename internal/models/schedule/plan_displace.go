@@ -25,8 +25,7 @@ func (d *displacement) caps(other *class) bool { return other != d.class && othe
 // advanceDisplacement advances the current displacement, or begins one. Victims are drained one at a time, since the
 // pool may have some of the GPUs free already.
 func (s *Scheduler) advanceDisplacement() {
-	// End the displacement if its class no longer waits for GPUs, or no longer needs any.
-	if d := s.displacement; d != nil && (d.class.awaitingGPUsSince == 0 || !s.isActive(d.class)) {
+	if d := s.displacement; d != nil && !s.mayGoOn(d) {
 		if len(d.victims) > 0 {
 			d.victims[0].stay(draining)
 			s.dueOrSetTimer(s.now + 1) // Run another cycle at once.
@@ -52,7 +51,7 @@ func (s *Scheduler) advanceDisplacement() {
 		d.freedAt = s.now
 	}
 	if len(d.victims) > 0 {
-		if d.victims[0].schedulable() && s.dueOrSetTimer(d.freedAt.Add(blockedGrace)) {
+		if d.victims[0].schedulable() && s.dueOrSetTimer(d.freedAt.Add(blockedGrace)) && !s.endsWithPins(d) {
 			s.drain(d.victims[0])
 		}
 	} else if s.dueOrSetTimer(d.freedAt.Add(grantTimeout)) {
@@ -61,6 +60,35 @@ func (s *Scheduler) advanceDisplacement() {
 		d.class.failedDisplacements++
 		s.displacement = nil
 		s.dueOrSetTimer(d.class.nextDisplacementAt)
+	}
+}
+
+// mayGoOn reports whether a displacement's class still needs GPUs and waits for them, and no pin has come in its way.
+func (s *Scheduler) mayGoOn(d *displacement) bool {
+	isKept := func(w *worker) bool { return w.keepsPin() && w.isKeptFrom(d.class) }
+	return d.class.awaitingGPUsSince != 0 && s.isActive(d.class) && !slices.ContainsFunc(d.victims, isKept)
+}
+
+// endsWithPins reports whether the remaining victims are left to drainQuietPins. They end together, so that no pin waits
+// for another worker, and no worker ends for a pin that then stays. Only one without pins that will take long goes ahead.
+func (s *Scheduler) endsWithPins(d *displacement) bool {
+	if !slices.ContainsFunc(d.victims, (*worker).keepsPin) {
+		return false
+	}
+	next := d.victims[0]
+	return next.keepsPin() || next.schedulable() && !next.hasEngine(s.hasLongRequest)
+}
+
+// drainQuietPins closes the victims of a displacement that takes pins, and drains them once all are idle.
+func (s *Scheduler) drainQuietPins() {
+	d := s.displacement
+	if d == nil || !s.mayGoOn(d) || !s.endsWithPins(d) || s.now < d.freedAt.Add(blockedGrace) || !s.quiesce(enginesOf(d.victims)) {
+		return
+	}
+	for _, w := range d.victims {
+		if w.schedulable() {
+			s.drain(w)
+		}
 	}
 }
 
@@ -146,10 +174,15 @@ func (s *Scheduler) chooseWorkersToDrain(needy *class) (best []*worker) {
 // isKeptFrom reports whether the pins rule out that the worker is drained for a class. A pin is drained only for a model
 // that fits in no other way, and nothing is drained for one that the pins would leave no room anyway.
 func (w *worker) isKeptFrom(needy *class) bool {
-	if w.hasEngine(func(e *engine) bool { return e.staysAwake() && !e.outdated() }) {
+	if w.keepsPin() {
 		return !slices.Contains(needy.clearedWorkers, w)
 	}
 	return needy.awaitsPins && needy.clearedWorkers == nil
+}
+
+// keepsPin reports whether the worker has a pin that no rollout is going to replace.
+func (w *worker) keepsPin() bool {
+	return w.hasEngine(func(e *engine) bool { return e.staysAwake() && !e.outdated() })
 }
 
 // servedMinTime reports whether a worker has served long enough to pay for its start. If not, it sets a timer for

@@ -118,7 +118,7 @@ func (s *Scheduler) wake(e *engine, m *model, why event.Reason) {
 	e.book(max(e.gpu.MiB(), e.awakeFootprint()), e.host.MiB())
 	m.releaseSlot()
 	m.prefetchedOn = nil
-	m.recalledToMiB = 0
+	m.recalledToMiB, m.recalledOn = 0, slot{}
 	s.command(e, to, why, reloadFrom)
 }
 
