@@ -34,11 +34,18 @@ const inferredGangWait = 20 * time.Second
 // ownerStatus predicts whether a group's owner will create more pods.
 type ownerStatus struct {
 	state           workload.State
+	isDeleted       bool
 	hasDesiredCount bool // surplus is valid
 	surplus         int  // existing pods minus desired pods
 }
 
 func (o *ownerStatus) hasAllPods() bool { return o.hasDesiredCount && o.surplus >= 0 }
+
+// wasWithdrawn reports whether the owner's user has deleted it, suspended it or scaled it down. A deletion counts only
+// if this server saw a pod end, since an owner that vanished during an outage may have failed first.
+func (o *ownerStatus) wasWithdrawn(sawPod bool) bool {
+	return o.isDeleted && sawPod || o.state == workload.Suspended || o.hasAllPods()
+}
 
 // syncOwner reads a group's owners, and caches the result for all its tasks, which may be thousands. It also
 // resumes an owner that gpupool has suspended. An owner that cannot be read is assumed to be active.
@@ -58,6 +65,7 @@ func (in *Intake) syncOwner(ctx context.Context, g *group) *ownerStatus {
 		return status
 	}
 	status.state = owner.State()
+	status.isDeleted = owner.IsDeleted()
 	if status.state != workload.Active {
 		return status
 	}
@@ -245,9 +253,9 @@ func (in *Intake) reconcileMembers(ctx context.Context, g *group, task *podTask)
 		case !in.isAbandoned(ctx, g, vacancy.Since, false /* queued */): // Keep waiting for a replacement.
 
 		// From here on no replacement is expected, and isAbandoned has set g.ownerStatus. Cancel the whole task if the
-		// member never had a pod, or if all pods are gone because the owner was suspended or scaled down.
+		// member never had a pod, or if all pods are gone by the choice of the owner's user.
 		case vacancy.NeverHadPod,
-			!anyMemberHasPod && !vacancy.Failed && (g.ownerStatus.state == workload.Suspended || g.ownerStatus.hasAllPods()):
+			!anyMemberHasPod && !vacancy.Failed && g.ownerStatus.wasWithdrawn(sample != nil):
 			in.Pods.Abandon(task.TaskPods)
 			in.cancelAbandoned(ctx, task)
 			return

@@ -80,6 +80,18 @@ func TestRunningTaskLosesPod(t *testing.T) {
 		f.resyncAfter(0)
 		f.expect(`status ""`)
 	})
+	scenario(t, "a Job that is deleted is cancelled", job(1), func(f *fixture) {
+		f.start("a")
+		f.api.Reply("GET jobs/owner", http.StatusNotFound)
+		f.remove(f.member("a", 0))
+		f.expect("cancel")
+	})
+	scenario(t, "one that crashed before its deletion has failed", job(1), func(f *fixture) {
+		f.start("a")
+		f.api.Reply("GET jobs/owner", http.StatusNotFound)
+		f.observe(f.member("a", 0).Exited(3))
+		f.expectExit(0, 3)
+	})
 	scenario(t, "a pod from before the restart counts as a replica", replicaSet(1), func(f *fixture) {
 		f.start("a")
 		f.observe(f.pod("older").RunningOn("n"))

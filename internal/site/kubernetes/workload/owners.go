@@ -97,12 +97,15 @@ func Decode(text []byte) (*Object, error) {
 	return x, nil
 }
 
+// IsDeleted reports whether the object is gone, or is being deleted.
+func (o *Object) IsDeleted() bool { return o.gone || o.Metadata.DeletionTimestamp != nil }
+
 // State says whether the object still creates pods. One that gpupool has suspended counts as active, because
 // gpupool will resume it.
 func (o *Object) State() State {
 	_, stopped := o.Metadata.Annotations[AnnotationStopped] // Kubeflow sets it to stop a notebook.
 	switch s := o.kind.State(); {
-	case o.gone || o.Metadata.DeletionTimestamp != nil:
+	case o.IsDeleted():
 		return Failed
 	case stopped:
 		return Suspended
