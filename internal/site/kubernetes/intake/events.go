@@ -59,10 +59,22 @@ func (in *Intake) explain(tasks []*podTask) {
 		pods, _ := in.Pods.GatedPodsOf(task.TaskPods)
 		for _, p := range pods {
 			if text := reasons[task.Task]; text != "" {
-				in.recordEvent(p, text+in.describePodRules(task))
+				in.recordEvent(p, text+in.describePodRules(task)+in.describeSurge(task, p))
 			}
 		}
 	}
+}
+
+// describeSurge returns advice for a Deployment's pod that exceeds its tenant's quota limit. By default, a rolling update
+// ends no old pod until a new one is ready, so it would wait forever.
+func (in *Intake) describeSurge(task *podTask, p *corev1.Pod) string {
+	if g := in.groups[task.Name]; g == nil || g.Ref.Kind != "Deployment" {
+		return ""
+	}
+	if _, milli := in.q.Headroom(p.Namespace); milli >= max(task.Request.GPUs*1000, task.Request.Milli, task.Request.QuotaOnlyMilli, 1) {
+		return ""
+	}
+	return "; if a rolling update waits for this pod, give the Deployment maxSurge: 0 and maxUnavailable: 1"
 }
 
 type podEvent struct {

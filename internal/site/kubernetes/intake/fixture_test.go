@@ -31,6 +31,7 @@ type recordingQueue struct {
 	maxMembers int // Larger gangs are rejected as impossible.
 	rejected   []site.Rejected
 	protected  map[work.TaskID]bool
+	isAtLimit  bool
 }
 
 func (q *recordingQueue) record(format string, args ...any) {
@@ -102,11 +103,17 @@ func (q *recordingQueue) PendingReasons([]work.TaskID) map[work.TaskID]string {
 	return map[work.TaskID]string{1: "is queued"}
 }
 
+func (q *recordingQueue) Headroom(namespace string) (string, int) {
+	if q.isAtLimit {
+		return namespace, 0
+	}
+	return namespace, math.MaxInt
+}
+
 func (q *recordingQueue) Protect(_ context.Context, tasks map[work.TaskID]bool) { q.protected = tasks }
 func (q *recordingQueue) SetRejected(all []site.Rejected)                       { q.rejected = all }
 func (q *recordingQueue) Adopted() []site.Adopted                               { return slices.Clone(q.tasks) }
 func (*recordingQueue) NeedsCapacity(work.TaskID) bool                          { return true }
-func (*recordingQueue) Headroom(namespace string) (string, int)                 { return namespace, math.MaxInt }
 func (*recordingQueue) TenantOf(namespace string) string                        { return namespace }
 func (*recordingQueue) StopReason(work.TaskID) (work.Reason, bool)              { return work.Reason{}, false }
 
