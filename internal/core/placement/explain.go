@@ -153,6 +153,8 @@ func (c *Cluster) InfeasibleError(pool string, r work.Request, isPod bool) error
 		if !isPod {
 			advice += " with --gpus 1"
 		}
+	case r.GPUs > 0 && c.fitsEmptyHosts(c.lookupPool(pool), c.CandidateModels(pool, r), r, false /* onlyUsable */) && len(r.Indexes) == 0:
+		advice = "all members need GPUs of the same model; request less, or use another pool"
 	case r.GPUs <= maxPerHost: // The number of GPUs is not the problem.
 	case r.GPUs <= total && r.MemberCount() == 1:
 		advice = "request fewer GPUs on each host, or spread them over hosts with --members"
