@@ -18,6 +18,8 @@ type ParkedClaim struct {
 	IdleSince  work.Time     `json:"idle_since,omitempty"`  // 0 if it was not idle when it was parked, or has format 9 or older
 	ChangedAt  work.Time     `json:"changed,omitempty"`     // when ClaimStatus last changed
 	BlockedFor time.Duration `json:"blocked_for,omitempty"` // for how long it had kept jobs waiting by then
+
+	ResumesWhenFree bool `json:"resumes,omitempty"` // it is a batch job, and is woken once no other task wants its GPUs
 }
 
 // ClaimStatus says what a claim does to other tasks.

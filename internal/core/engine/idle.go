@@ -14,7 +14,7 @@ import (
 // To park a task is to suspend it, move its GPU memory to host memory and lend out its GPUs. Waking it resumes it.
 // Three rules can take the GPUs of an idle task, and handleIdle tries them in this order:
 //
-//  1. The pool's idle limit parks or ends the task, after a warning.
+//  1. The pool's idle limit parks or ends the task, after a warning. It parks a batch job only for another task.
 //  2. A task whose terminal stays detached is parked or ended.
 //  3. The task's own idle action (--on-idle) stops it, parks it, or lets queued tasks preempt it (yield).
 type idlePolicy struct {
@@ -23,6 +23,7 @@ type idlePolicy struct {
 	pools     *poolStore
 	leases    *leaseStore
 	lifecycle *lifecycle
+	placer    *placer
 }
 
 // staleUsage is how long after its last sample a task still counts as idle.
@@ -154,6 +155,9 @@ func (ip *idlePolicy) setUtilisation(t *Task, u elastic.Utilisation) {
 // handleIdle applies the idle limits and the idle action of a task.
 func (ip *idlePolicy) handleIdle(t *Task) {
 	if ip.enforceIdleLimit(t) || ip.reclaimIfDetached(t) {
+		if t.IsIdle() && t.hasOpenLease() { // It is a batch job that was spared.
+			ip.deadlines.setIdleRecheckTimer(t)
+		}
 		return
 	}
 	p := t.pool
@@ -171,7 +175,7 @@ func (ip *idlePolicy) handleIdle(t *Task) {
 		}
 	case work.IdlePark:
 		ip.shadowPark(t)
-		if timedOut && ip.mayPark(t) {
+		if timedOut && ip.mayPark(t) && !ip.isBatchJobPastIdleLimit(t) {
 			ip.lifecycle.park(t, t.whyParkedIdle("", ip.now), 0) // There is no preemptor.
 			return
 		}
@@ -183,7 +187,7 @@ func (ip *idlePolicy) handleIdle(t *Task) {
 	}
 }
 
-// enforceIdleLimit warns a task of its pool's idle limit, then enforces it. It reports whether it took the GPUs.
+// enforceIdleLimit warns a task of its pool's idle limit, then enforces it. It reports whether the limit is due.
 func (ip *idlePolicy) enforceIdleLimit(t *Task) bool {
 	deadline, maxIdle := t.idleDeadline(), t.poolLimit().MaxIdle
 	warned := deadline == t.AnnouncedDeadlines.IdleDeadline // A warning records the deadline that it announces.
@@ -202,6 +206,8 @@ func (ip *idlePolicy) enforceIdleLimit(t *Task) bool {
 		return false
 	case !warned || ip.now < deadline:
 		return false
+	case ip.sparesBatchJob(t):
+		return true
 	}
 
 	reason := work.Idle.Reasonf("its GPUs were idle for %s, the idle limit of pool %s",

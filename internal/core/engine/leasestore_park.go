@@ -28,6 +28,7 @@ func (ls *leaseStore) applyParkOrResize(f Fact) {
 		p.Phase = PhaseSuspending
 		l.Preemptor = f.Preemptor
 		l.Claim.IdleSince = f.IdleSince
+		l.Claim.ResumesWhenFree = f.ResumesWhenFree
 		t := l.task
 		t.LastMovedAt = ls.now
 		t.Moves++

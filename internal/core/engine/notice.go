@@ -37,8 +37,12 @@ func (t *Task) Warning() string {
 	case told.RunDeadline != 0 && told.RunDeadline == t.RunDeadline():
 		return t.runLimitWarning()
 	case told.IdleDeadline != 0 && told.IdleDeadline == t.idleDeadline():
-		return fmt.Sprintf("it will lose its GPUs at %s if they stay idle: the idle limit of pool %s is %s",
-			told.IdleDeadline.Text(), t.pool.Name, work.FormatDuration(t.poolLimit().MaxIdle))
+		outcome := "will lose its GPUs at"
+		if t.isBatchJob() {
+			outcome = "can lose its GPUs from"
+		}
+		return fmt.Sprintf("it %s %s if they stay idle: the idle limit of pool %s is %s",
+			outcome, told.IdleDeadline.Text(), t.pool.Name, work.FormatDuration(t.poolLimit().MaxIdle))
 	}
 	return ""
 }
@@ -58,6 +62,14 @@ func (t *Task) WarningAt(now work.Time) string {
 
 func (t *Task) runLimitWarning() string {
 	return fmt.Sprintf("it will be stopped at %s, when it reaches its time limit of %s", t.RunDeadline().Text(), t.describeLimit())
+}
+
+// IdleLimit is for how long the task's pool lets its GPUs be idle, or 0.
+func (t *Task) IdleLimit() time.Duration {
+	if t.request().NeedsNoGPU() {
+		return 0
+	}
+	return t.poolLimit().MaxIdle
 }
 
 // TimeLimit returns the limits of a tenant's tasks of one class, in a pool that exists.

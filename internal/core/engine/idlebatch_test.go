@@ -1,0 +1,63 @@
+package engine
+
+import (
+	"testing"
+	"time"
+
+	"github.com/gpupool/gpupool/internal/core/work"
+)
+
+// newBatchStory has a job that works on the CPU beside its only GPU, in a pool whose idle limit is two minutes.
+func newBatchStory(t *testing.T, onIdle work.IdleAction, gpus, submit string) notebookScenario {
+	s := notebookScenario{newStory(Config{Models: testModels}), t}
+	s.step(t, SetPools{[]work.Pool{{Name: "p", Mode: work.Dynamic, TimeLimits: []work.TimeLimit{{MaxIdle: 2 * time.Minute}}, Elastic: work.PoolElastic{
+		OnIdle: map[work.Class]work.IdleAction{work.Training: onIdle}, IdleTimeout: map[work.Class]time.Duration{work.Training: time.Minute}}}}})
+	s.play("tenant a", "tenant b", "hosts\nh0 gpus="+gpus+"xH100-80GB mem=512GiB", submit, "obey")
+	return s
+}
+
+func (s notebookScenario) wantStates(when string, want ...work.State) {
+	s.t.Helper()
+	for i, state := range want {
+		if got := s.e.Task(work.TaskID(i + 1)); got.State != state {
+			s.t.Fatalf("%s: task %d is %s (%s), want %s", when, got.ID, got.State, got.Reason.Msg, state)
+		}
+	}
+}
+
+func TestIdleLimitParksABatchJobOnlyForOthers(t *testing.T) {
+	for _, onIdle := range []work.IdleAction{work.IdleKeep, work.IdlePark} {
+		s := newBatchStory(t, onIdle, "1", "submit a gpus=1")
+		s.idle(6*time.Minute, true)
+		if moves := s.e.Task(1).Moves; moves > 0 {
+			t.Fatalf("with on-idle %s, it was parked %d times for nobody", onIdle, moves)
+		}
+		s.play("submit b gpus=1", "submit b gpus=1", "obey")
+		s.wantStates("when jobs wait", work.Parked, work.StateRunning, work.Queued)
+		s.play("cancel 2", "obey")
+		s.wantStates("while one still waits", work.Parked, work.StateCancelled, work.StateRunning)
+		s.play("cancel 3", "obey")
+		s.wantStates("when they have ended", work.StateRunning)
+	}
+}
+
+func TestIdleLimitFreesQuotaForTheOwnersJob(t *testing.T) {
+	s := newBatchStory(t, work.IdleKeep, "2", "submit a gpus=1")
+	s.play("tenant a limit=1", "submit a gpus=1", "obey")
+	s.wantStates("at the quota limit", work.StateRunning, work.Queued)
+	s.idle(3*time.Minute, true)
+	s.wantStates("at the idle limit", work.Parked, work.StateRunning)
+	s.play("cancel 2", "obey")
+	s.wantStates("when the quota is free", work.StateRunning)
+}
+
+func TestIdleLimitStillEndsAndHandParkingStays(t *testing.T) {
+	s := newBatchStory(t, work.IdleKeep, "1", "submit a gpus=1/2")
+	s.idle(3*time.Minute, true)
+	s.wantStates("if it cannot be parked", work.StateCancelled)
+
+	s = newBatchStory(t, work.IdleKeep, "1", "submit a gpus=1")
+	s.idle(3*time.Minute, true)
+	s.play("park 1", "obey", "tick 1h", "obey")
+	s.wantStates("if its user parked it", work.Parked)
+}
