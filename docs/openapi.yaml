@@ -4243,6 +4243,9 @@ components:
           description: Maximum GPUs per member; absent if equal to the request
           format: double
           type: number
+        max_idle:
+          description: Its pool's limit on the time for which its GPUs may be idle; absent once it has ended
+          type: string
         max_runtime:
           description: Time limit over all attempts, as requested or as imposed by the pool
           type: string

@@ -228,6 +228,7 @@ type Task struct {
 	Position      int     `json:"position,omitempty" doc:"Position in its pool's queue, from 1; in lists only, and absent while it is held or waits for dependencies or its start time"`
 	Redacted      bool    `json:"redacted,omitempty" doc:"Another tenant's task, of which only the owner, size, state, times and hosts are shown"`
 
+	MaxIdle      string `json:"max_idle,omitempty" doc:"Its pool's limit on the time for which its GPUs may be idle; absent once it has ended"`
 	LimitWarning string `json:"limit_warning,omitempty" doc:"Its pool's time limit or idle limit, once that is about to be reached"`
 
 	Consumed *Consumed `json:"consumed,omitempty" doc:"CPU time, memory and GPU utilisation; absent if nothing was measured"`

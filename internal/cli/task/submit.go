@@ -51,6 +51,9 @@ func (a *app) submit(ctx, retryCtx context.Context, api *client.Client, spec api
 	if spec.MaxRuntime == "" && t.MaxRuntime != "" {
 		a.PrintErrf("task %d: pool %s gives it a time limit of %s\n", t.ID, t.Pool, t.MaxRuntime)
 	}
+	if t.MaxIdle != "" {
+		a.PrintErrf("task %d: pool %s has an idle limit: it can be parked or stopped once its GPUs have been idle for %s\n", t.ID, t.Pool, t.MaxIdle)
+	}
 	a.warnBorrowed(t)
 	return t, err
 }

@@ -173,6 +173,9 @@ func (st *State) addSchedule(out *apitype.Task, t *engine.Task) {
 	out.After = IDs(s.After)
 	out.AfterAny = IDs(s.AfterAny)
 	out.MaxRuntime = formatDuration(t.RunTimeLimit())
+	if !t.HasEnded() {
+		out.MaxIdle = formatDuration(t.IdleLimit())
+	}
 	out.LimitWarning = t.WarningAt(st.liveNow())
 	out.Estimate = formatDuration(s.Estimate)
 	out.Checkpoint = formatDuration(s.CheckpointInterval)
