@@ -156,6 +156,9 @@ func (inv *invocation) printSubmitted(task apitype.Task, j job.Job) {
 	if task.Notice != "" {
 		inv.Warnf("%s", task.Notice)
 	}
+	if task.MaxRuntime != "" && !j.Options.Has("time") && isTerminal(inv.Err) { // Some tools parse both streams together.
+		fmt.Fprintf(inv.Err, "%s: partition %s gives the job a time limit of %s\n", inv.Name, task.Pool, task.MaxRuntime)
+	}
 	inv.hintNoGPU(j)
 }
 
