@@ -24,6 +24,7 @@ type TaskRef struct {
 	index    int
 	indexed  bool
 	name     string
+	shown    bool        // name may be one that is only displayed; see ParseShownRef
 	indices  *work.Array // several indices; Expand replaces such a reference
 	whole    bool        // all of array id
 	resolved uint64      // the task's ID, if Expand has found it
@@ -135,10 +136,15 @@ func (env *Env) ResolveOne(ctx context.Context, api *client.Client, r TaskRef) (
 }
 
 // ParseRefs parses all references, so that a typo is reported before any request is sent.
-func ParseRefs(args []string) ([]TaskRef, error) {
+func ParseRefs(args []string) ([]TaskRef, error) { return parseEach(args, ParseRef) }
+
+// ParseShownRefs is ParseRefs with ParseShownRef.
+func ParseShownRefs(args []string) ([]TaskRef, error) { return parseEach(args, ParseShownRef) }
+
+func parseEach(args []string, parse func(string) (TaskRef, error)) ([]TaskRef, error) {
 	var out []TaskRef
 	for _, s := range args {
-		r, err := ParseRef(s)
+		r, err := parse(s)
 		if err != nil {
 			return nil, err
 		}
@@ -151,7 +157,11 @@ func ParseRefs(args []string) ([]TaskRef, error) {
 // reference to several indices must have passed Expand.
 func (r TaskRef) Resolve(ctx context.Context, api *client.Client) (uint64, error) {
 	if r.name != "" {
-		return findByName(ctx, api, r.name)
+		id, err := findByName(ctx, api, r.name, r.shown)
+		if err != nil {
+			return 0, err
+		}
+		r.id = id
 	}
 	if !r.indexed || r.resolved != 0 {
 		return cmp.Or(r.resolved, r.id), nil
@@ -176,7 +186,7 @@ func (r TaskRef) IsFirstIndex(id uint64) bool { return r.indexed && r.id >= id }
 // Select returns the tasks to which a change applies. An array's name or all of its indices select its unfinished tasks,
 // and any other reference only id, to which it resolves.
 func (r TaskRef) Select(ctx context.Context, api *client.Client, id uint64) (ids []uint64, err error) {
-	if r.whole || r.name != "" {
+	if r.whole || r.name != "" && !r.indexed {
 		var tasks []apitype.Task
 		tasks, err = client.All(api.Tasks(ctx, client.TaskQuery{IDs: []uint64{id}, States: []string{"active"}, Brief: true}))
 		for _, t := range tasks {
@@ -192,7 +202,7 @@ func (r TaskRef) Select(ctx context.Context, api *client.Client, id uint64) (ids
 // findByName returns the unfinished task with a name, or else the latest that had it. Several unfinished tasks are an
 // error, unless they form one array. It searches only the caller's own tenant, even for an admin, so that
 // cancelling a common name cannot hit another tenant's task.
-func findByName(ctx context.Context, api *client.Client, name string) (uint64, error) {
+func findByName(ctx context.Context, api *client.Client, name string, orShown bool) (uint64, error) {
 	me, err := api.Whoami(ctx)
 	if err != nil {
 		return 0, err
@@ -226,6 +236,12 @@ func findByName(ctx context.Context, api *client.Client, name string) (uint64, e
 		}
 	}
 
+	if matchID == 0 && orShown {
+		if matchID, err = findShown(ctx, api, me.Pays, name); err != nil {
+			return 0, err
+		}
+	}
+
 	switch {
 	case len(active) > 1 && len(arrays) == 1 && !arrays[noArray]: // All belong to one array.
 		for array := range arrays {
@@ -244,7 +260,7 @@ func findByName(ctx context.Context, api *client.Client, name string) (uint64, e
 // OnTask returns a RunE function that connects to the server, resolves the first argument to a task ID, and calls f.
 func (env *Env) OnTask(f func(ctx context.Context, api *client.Client, id uint64) error) func(*cobra.Command, []string) error {
 	return func(c *cobra.Command, args []string) error {
-		r, err := ParseRef(args[0]) // Report a malformed argument before connecting.
+		r, err := ParseShownRef(args[0]) // Report a malformed argument before connecting.
 		if err != nil {
 			return err
 		}

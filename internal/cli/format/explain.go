@@ -65,7 +65,8 @@ func Explanation(x apitype.Explanation, now time.Time) []string {
 		out.addf("requeued at its time limit %d of at most %d times", t.TimedOut, t.TimeoutRequeues)
 	}
 	out.explainEndHooks(t)
-	if t.Epoch > 1 { // Epoch is the attempt number.
+	startedAgain := t.RestartReason != nil || t.Preempted+t.Retried+t.Drained+t.Failures+t.TimedOut > 0
+	if t.Epoch > 1 && startedAgain { // Epoch is the attempt number, but a wake raises it too.
 		out.addf("attempt %d; previous output: gpupool logs %d --attempt %d", t.Epoch, t.ID, t.Epoch-1)
 	}
 

@@ -88,7 +88,7 @@ GPUs and environment. The command ends when the task ends or you disconnect.`,
 			return a.OnTask(func(ctx context.Context, api *client.Client, id uint64) error {
 				if cmdenv.IsTerminal(a.Err) {
 					a.noteParked(ctx, api, id)
-					defer watchNotices(ctx, api, id, crlfWriter{a.Err})()
+					defer watchNotices(ctx, api, id, crlfWriter{a.Err}, false /* onTerminal */)()
 				}
 				return a.exec(ctx, api, id, member, apitype.Exec{Command: command, Size: size}, streams.hasInput(a))
 			})(c, args[:1])

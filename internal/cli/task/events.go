@@ -28,7 +28,7 @@ func (a *app) eventsCmd() *cobra.Command {
 				task = ""
 			}
 			if len(args) > 0 || task != "" {
-				r, err := cmdenv.ParseRef(task)
+				r, err := cmdenv.ParseShownRef(task)
 				if err == nil {
 					q.Task, err = a.ResolveOne(ctx, api, r)
 				}

@@ -49,14 +49,18 @@ func interruptionOf(ctx context.Context, api *client.Client, id uint64) (taskNot
 	return taskNotice{t.State, "requeued", "it is queued again: " + t.RestartReason.Message}, nil
 }
 
-// watchNotices prints a task's notices to w, until the returned function is called.
-func watchNotices(ctx context.Context, api *client.Client, id uint64, w io.Writer) (stop func()) {
+// watchNotices prints a task's notices to w, until the returned function is called. onTerminal is set if Ctrl-C
+// goes to the task's terminal, where it does nothing while the task is parked.
+func watchNotices(ctx context.Context, api *client.Client, id uint64, w io.Writer, onTerminal bool) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	wasActive := true
 	poll := func() (taskNotice, error) {
 		n, err := noticeOf(ctx, api, id)
 		if err == nil && n.state == "" && wasActive { // The costlier query runs once for each stay in the queue.
 			n, err = interruptionOf(ctx, api, id)
+		}
+		if onTerminal && wakeMustWait(n.topic) {
+			n.text += "; Ctrl-p Ctrl-q detaches"
 		}
 		if n.state != "" {
 			wasActive = n.state != "queued"

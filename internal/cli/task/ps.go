@@ -249,6 +249,7 @@ func (a *app) logsCmd() *cobra.Command {
 		RunE: a.OnTask(func(ctx context.Context, api *client.Client, id uint64) error {
 			if q.Attempt == 0 {
 				a.mentionRestart(ctx, api, id)
+				defer a.mentionTimeLimit(ctx, api, id)
 			}
 			if q.Follow && q.Attempt == 0 {
 				return a.followLogs(ctx, api, id, q)
@@ -269,6 +270,13 @@ func (a *app) logsCmd() *cobra.Command {
 func (a *app) mentionRestart(ctx context.Context, api *client.Client, id uint64) {
 	if t, err := api.Task(ctx, id); err == nil && t.RestartReason != nil {
 		a.PrintErrf("task %d was restarted %s; gpupool logs --attempt 1 %[1]d shows its first attempt\n", id, describeRestarts(t))
+	}
+}
+
+// mentionTimeLimit says why a log ends abruptly.
+func (a *app) mentionTimeLimit(ctx context.Context, api *client.Client, id uint64) {
+	if t, err := api.Task(ctx, id); err == nil && t.Terminal() && work.Code(t.Reason.Code) == work.TimeLimitReached {
+		a.PrintErrf("task %d was stopped: %s\n", id, format.Reason(t.Reason))
 	}
 }
 

@@ -33,7 +33,11 @@ func Commands(env *cmdenv.Env) []*cobra.Command {
 // forEachTask applies do to each named task, continuing after errors. describe formats a result; with -o json or
 // yaml the results themselves are printed.
 func forEachTask[T any](a *app, c *cobra.Command, args []string, do func(context.Context, *client.Client, cmdenv.TaskRef, uint64) (T, error), describe func(T) string) error {
-	refs, err := cmdenv.ParseRefs(args)
+	parse := cmdenv.ParseShownRefs
+	if c.Name() == "cancel" { // A script that cancels a name must not hit a task which merely runs such a command.
+		parse = cmdenv.ParseRefs
+	}
+	refs, err := parse(args)
 	if err != nil {
 		return err
 	}

@@ -280,7 +280,7 @@ func (a *app) follow(ctx context.Context, api *client.Client, id uint64, f follo
 	}
 
 	if f.logs == nil {
-		defer watchNotices(ctx, api, id, notices)()
+		defer watchNotices(ctx, api, id, notices, f.terminal)()
 	}
 
 	err = api.Attach(ctx, id, attachment)

@@ -35,7 +35,7 @@ exit code, 130 if it was cancelled, or 1 if it has none. After --timeout it is 1
   gpupool wait $(gpupool run -d --array 0-99 ./eval.sh)
   gpupool wait --timeout 2h train 12[3]`,
 		RunE: func(c *cobra.Command, args []string) error {
-			refs, err := cmdenv.ParseRefs(args)
+			refs, err := cmdenv.ParseShownRefs(args)
 			if err != nil {
 				return err
 			}
