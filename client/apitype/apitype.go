@@ -214,7 +214,7 @@ type Task struct {
 	ArraySpec string `json:"array_spec,omitempty" doc:"The array specification as submitted" example:"0-99%10"`
 
 	AboveFloor bool   `json:"above_floor,omitempty" doc:"It is a model worker that gets only GPUs which no other task wants"`
-	Notice     string `json:"notice,omitempty" doc:"What happens to a task that cannot fit beside the GPUs that are kept for models, or of which fewer fit on a GPU than its fraction suggests"`
+	Notice     string `json:"notice,omitempty" doc:"What happens to a task that cannot fit beside the GPUs that are kept for models, or of which fewer fit on a GPU than its fraction suggests; also the variables that a task for another tenant did not inherit"`
 	Borrowed   string `json:"borrowed,omitempty" doc:"Whose GPUs it borrows and when that leads to preemption; absent if it borrows none, and in lists"`
 	RerunOf    uint64 `json:"rerun_of,omitempty" doc:"The ended task of which this is a rerun"`
 	RerunAs    uint64 `json:"rerun_as,omitempty" doc:"The task that reruns this one"`

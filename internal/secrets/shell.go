@@ -116,8 +116,9 @@ type Shell struct {
 	Dir     string        `json:"dir,omitempty"`
 	Environ []byte        `json:"environ,omitempty"` // KEY=VALUE entries, separated by zero bytes
 	Umask   *int          `json:"umask,omitempty"`
-	Limits  map[int]Limit `json:"limits,omitempty"` // by the kernel's resource number
-	Upload  string        `json:"upload,omitempty"` // name of the uploaded archive of the working directory
+	Limits  map[int]Limit `json:"limits,omitempty"`  // by the kernel's resource number
+	Upload  string        `json:"upload,omitempty"`  // name of the uploaded archive of the working directory
+	Partial bool          `json:"partial,omitempty"` // Environ only adds to the variables of a task without a shell
 }
 
 // Limit is a resource limit of setrlimit(2).

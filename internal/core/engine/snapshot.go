@@ -40,7 +40,8 @@ type smallState struct {
 	PoolStates []poolState                 `json:"lines,omitempty"` // in the order of Pools
 	registry.Contents
 	booking.Entries
-	PurgedUntil map[string]work.Time `json:"purged_until,omitempty"`
+	PurgedUntil  map[string]work.Time   `json:"purged_until,omitempty"`
+	TenantsBegan map[string]work.TaskID `json:"tenants_began,omitempty"`
 }
 
 // bulkState is the state that grows with hosts and tasks. Engine.State only copies it, and State.Encode encodes it
@@ -104,6 +105,7 @@ func (e *Engine) smallState() smallState {
 		Entries:   e.bookings.Snapshot(),
 	}
 	x.PurgedUntil = maps.Clone(e.taskStore.purgedUntil)
+	x.TenantsBegan = e.TenantsBegan()
 	e.pools.snapshot(&x)
 	return x
 }

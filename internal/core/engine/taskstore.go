@@ -3,6 +3,7 @@ package engine
 import (
 	"fmt"
 	"iter"
+	"maps"
 	"slices"
 
 	"github.com/gpupool/gpupool/internal/core/engine/timer"
@@ -22,6 +23,7 @@ type taskStore struct {
 	ids           []work.TaskID                 // ascending; may include purged tasks
 	ended         []work.TaskID                 // oldest first
 	purgedUntil   map[string]work.Time          // by tenant, when the last of its purged tasks ended
+	tenantsBegan  map[string]work.TaskID        // see Engine.TenantsBegan
 	keys          map[string]work.TaskID        // by tenant and idempotency key
 	dependents    map[work.TaskID][]work.TaskID // the tasks that wait for a task to end
 	unsatisfiable worklist[work.TaskID]         // tasks to cancel in this Step because a dependency failed
@@ -354,6 +356,7 @@ func (ts *taskStore) retained(ids iter.Seq2[int, work.TaskID]) iter.Seq[*Task] {
 func (ts *taskStore) restore(s snapshot) {
 	ts.lastID = s.LastID
 	ts.ended = s.Ended
+	maps.Copy(ts.tenantsBegan, s.TenantsBegan)
 	for _, t := range s.Tasks {
 		t.pool = ts.pools.byName[t.Spec.Pool]
 		ts.index(t)

@@ -3,6 +3,7 @@ package engine
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"slices"
 
 	"github.com/gpupool/gpupool/internal/core/engine/quota"
@@ -172,7 +173,7 @@ func (am *admin) storeTenant(t work.Tenant) {
 	if tasks, _ := am.tasksOfRemovedTenant(t.Name); len(tasks) > 0 {
 		am.emit(TasksPurged{tasks})
 	}
-	am.emit(TenantSet{Tenant: t, KeepTokens: true})
+	am.emit(TenantSet{Tenant: t, KeepTokens: true, IsNew: am.quota.Tenant(t.Name) == nil})
 }
 
 // sameTenant reports whether two tenants are equal. Like the journal, it treats nil and empty lists as equal.
@@ -229,3 +230,7 @@ func (am *admin) removeTenant(name string) error {
 
 // TenantDefaults returns the default quotas.
 func (e *Engine) TenantDefaults() work.Tenant { return e.admin.quota.Defaults() }
+
+// TenantsBegan returns, for each tenant, the last task from before its creation. Events of earlier tasks belong to a removed
+// tenant of that name. It lacks the tenants that 0.10.0 or an earlier release created, which see all that has their name.
+func (e *Engine) TenantsBegan() map[string]work.TaskID { return maps.Clone(e.taskStore.tenantsBegan) }

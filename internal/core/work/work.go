@@ -192,6 +192,9 @@ type Spec struct {
 	// ByOwner says that an admin submitted the task for their own tenant, so it may share a GPU with the models.
 	ByOwner bool `json:"by_owner,omitempty"`
 
+	// ByTask is the task that submitted this one, if it may reach only what it has submitted.
+	ByTask TaskID `json:"by_task,omitempty"`
+
 	Container
 	Elastic
 	Streams

@@ -101,12 +101,18 @@ func (x *exchange) proxy(w http.ResponseWriter, arrival event.RequestArrived) er
 	return err
 }
 
-// answerUnlessEnded is tryEngines, for a request that an operator can see and end.
+// answerUnlessEnded is tryEngines, for a request that an operator can see and end, also by revoking its key.
 func (x *exchange) answerUnlessEnded() error {
 	ctx, cancel := context.WithCancelCause(x.r.Context())
 	defer cancel(nil)
 	x.ticket.Sender = endpoint.Sender{RequestID: x.caller.RequestID, KeyName: x.caller.KeyName, Arrived: x.usage.Began, Cancel: cancel}
+	if x.caller.IsRevoked != nil {
+		defer watchRevocation(ctx, x.caller.IsRevoked, cancel).Stop()
+	}
 	err := x.tryEngines(ctx)
+	if err != nil && errors.Is(context.Cause(ctx), errRevoked) {
+		return &Error{Status: http.StatusUnauthorized, Code: "invalid_api_key", Message: errRevoked.Error()}
+	}
 	if err == nil || !errors.Is(context.Cause(ctx), endpoint.ErrEnded) {
 		return err
 	}
@@ -115,6 +121,21 @@ func (x *exchange) answerUnlessEnded() error {
 		Code:    "request_ended",
 		Message: "an operator ended the running requests of model " + x.model.Name + " (gpupool models unload --force)",
 	}
+}
+
+var errRevoked = errors.New("the API key was revoked during this request")
+
+// watchRevocation cancels a request within two seconds of its key's revocation. Most end sooner, and cost only a timer.
+func watchRevocation(ctx context.Context, isRevoked func() bool, cancel context.CancelCauseFunc) *time.Timer {
+	return time.AfterFunc(2*time.Second, func() {
+		switch {
+		case ctx.Err() != nil:
+		case isRevoked():
+			cancel(errRevoked)
+		default:
+			watchRevocation(ctx, isRevoked, cancel)
+		}
+	})
 }
 
 // firstRetryPause gives a worker the time to notice that its engine has ended.
@@ -165,7 +186,7 @@ func (x *exchange) waitForEngine(ctx context.Context) (e endpoint.Engine, err er
 	if err == nil {
 		e, err = x.ticket.WaitForEngine(ctx)
 	}
-	if err == nil && x.caller.IsRevoked != nil && x.caller.IsRevoked() {
+	if err == nil && x.caller.IsInvalid != nil && x.caller.IsInvalid() {
 		err = &Error{Status: http.StatusUnauthorized, Code: "invalid_api_key", Message: "the API key was revoked while this request waited"}
 	}
 	return e, err

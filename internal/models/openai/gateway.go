@@ -28,7 +28,8 @@ type Caller struct {
 
 	Key, KeyName string      // the token or user within the tenant
 	RequestID    string      // its X-Request-Id
-	IsRevoked    func() bool // may be nil
+	IsInvalid    func() bool // the key has expired, or was rotated or revoked, so a waiting request must not start; may be nil
+	IsRevoked    func() bool // a running answer must end too; may be nil
 
 	// The limits of an inference key. Zero values mean none.
 	Models                             []string // names or aliases

@@ -14,6 +14,8 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/server/auth"
 	"github.com/gpupool/gpupool/internal/server/datadir"
+	"github.com/gpupool/gpupool/internal/site/proc"
+	"github.com/gpupool/gpupool/internal/site/shim/protocol"
 )
 
 // ErrSocketInUse means that another server is listening on the socket.
@@ -42,12 +44,27 @@ func (a *Access) ConnContext(ctx context.Context, c net.Conn) context.Context {
 	}
 	peer, err := peerOf(unix)
 	a.conns.add(c, int64(peer.UID))
+	if err == nil {
+		peer.Task, err = a.taskOf(peer) // This cannot wait, because a PID can be reused.
+	}
 	return auth.WithPeer(ctx, sync.OnceValues(func() (auth.Identity, error) {
 		if err != nil {
 			return auth.Identity{}, fmt.Errorf("cannot get the peer's credentials: %w", err)
 		}
-		return a.localUsers.Identify(peer)
+		id, err := a.localUsers.Identify(peer)
+		id.Peer = peer // A task's process needs no account.
+		return id, err
 	}))
+}
+
+// taskOf returns the task that a peer belongs to, or 0.
+func (a *Access) taskOf(peer auth.Peer) (work.TaskID, error) {
+	root, err := filepath.Abs(a.config.DataPath("run"))
+	member, found := protocol.MemberOf(root, peer.PID)
+	if !found && a.localUsers.ServerUID == 0 && peer.Confined && peer.PID != 0 && !proc.Alive(peer.PID) {
+		return 0, errors.New("the process that opened this connection has ended, so its task is unknown: connect again")
+	}
+	return member.TaskID(), err
 }
 
 // InjectAdminToken adds the admin token to requests from local admins, and removes the peer identity from all requests.

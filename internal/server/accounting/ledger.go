@@ -68,6 +68,12 @@ func (lg *Ledger) observe(f engine.Fact) {
 		return // These facts are frequent and change no allocation.
 	case engine.PoolSet, engine.ModeSet:
 		lg.syncPools()
+	case engine.TenantSet:
+		for _, p := range lg.pools { // map order is irrelevant: the pools are independent
+			if f.IsNew {
+				p.archiveTenant(f.Tenant.Name, lg.e.Now())
+			}
+		}
 	case engine.HostAvailabilityChanged:
 		lg.syncHost(f.Host, f)
 	case engine.HostPoolChanged:

@@ -38,6 +38,21 @@ func (p *pool) tenant(name string) *Account {
 	return a
 }
 
+// archiveTenant moves the usage under a name to "NAME (removed)", because a new tenant has got that name.
+func (p *pool) archiveTenant(name string, now work.Time) {
+	a := p.Tenants[name]
+	if a == nil || a.isEmpty() {
+		return
+	}
+	a.advance(now)
+	archive := p.tenant(name + " (removed)")
+	archive.advance(now)
+	for _, d := range a.Days {
+		archive.ensureDay(d.Day).Add(d)
+	}
+	a.Days = nil
+}
+
 // updateAccounts advances the pool's and the tenant's accounts to now, and calls update on each. On a new day it also
 // drops daily totals older than RetentionDays. It does so for all tenants, because an inactive one is never updated.
 func (p *pool) updateAccounts(tenant string, now work.Time, update func(*Account)) {

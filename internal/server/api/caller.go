@@ -68,7 +68,7 @@ func (c caller) checkOwns(tenant string) error {
 }
 
 func (c caller) scope() query.Scope {
-	scope := query.Scope{All: c.seesAllTenants(), Tenant: c.Tenant, LocalUser: c.User != nil}
+	scope := query.Scope{All: c.seesAllTenants(), Tenant: c.Tenant, LocalUser: c.User != nil, OnlyTask: c.onlyTask()}
 	if !c.readOnly {
 		scope.Role = c.Role
 	}
@@ -164,6 +164,9 @@ func (a *authenticator) callerOf(r *http.Request) (caller, error) {
 		header = "Bearer " + key
 	}
 	if id, isLocal, err := auth.PeerIdentity(r.Context()); isLocal && header == "" {
+		if c, ok := a.taskCaller(id); ok {
+			return c, nil
+		}
 		if err != nil {
 			return caller{}, work.Forbiddenf("%s", err)
 		}

@@ -123,7 +123,8 @@ func (es *eventStream) run(ctx context.Context, follow bool) error {
 // add buffers an event if it passes the client's filter and permissions.
 func (es *eventStream) add(ev loop.Event) {
 	filteredOut := es.task > 0 && ev.Task != es.task
-	forbidden := !es.c.seesAllTenants() && (ev.Task == 0 || !es.c.owns(ev.Tenant))
+	// A tenant sees only the events of tasks, and none of a removed tenant that had its name.
+	forbidden := !es.c.seesAllTenants() && (!es.c.owns(ev.Tenant) || ev.Task <= es.s.Loop.Auth().TenantsBegan[ev.Tenant])
 	if filteredOut || forbidden {
 		return
 	}

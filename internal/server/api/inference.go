@@ -29,7 +29,10 @@ func (s *modelAPI) inference(serve func(*openai.Gateway, http.ResponseWriter, *h
 			w = wrapped.ResponseWriter
 		}
 		from := s.gatewayCaller(c)
-		from.IsRevoked = func() bool { return c.tokenHash != "" && !s.stillValid(c) }
+		from.IsInvalid = func() bool { return c.tokenHash != "" && !s.stillValid(c) }
+		if c.tokenHash != "" && c.ID != adminID {
+			from.IsRevoked = func() bool { return s.Loop.Auth().Tokens[c.ID].ID == "" }
+		}
 		from.RequestID = w.Header().Get(requestIDHeader)
 		serve(s.Models.Gateway, w, r, from)
 	}

@@ -164,6 +164,9 @@ func (s *modelAPI) modelRequests(ctx context.Context, in *struct {
 	if err != nil {
 		return nil, err
 	}
+	if from := s.ownRequestsFrom(callerFrom(ctx)); since.Before(from) {
+		since = from
+	}
 	log := exportLog(ctx, s.Models.Requests, audit.Query{Since: since, Tenant: callerFrom(ctx).Tenant})
 	return streamLacking(log, s.Models.History.Totals.LogLacks(tokentotals.Period{Since: since})...), nil
 }
@@ -171,7 +174,18 @@ func (s *modelAPI) modelRequests(ctx context.Context, in *struct {
 func (s *modelAPI) modelActivity(ctx context.Context, in *struct {
 	Minutes int `query:"minutes" minimum:"1" maximum:"60" default:"5" doc:"Length of the timeline"`
 }) (*response[apitype.ModelActivity], error) {
-	return respond(s.Models.Activity(time.Duration(in.Minutes)*time.Minute, callerFrom(ctx).Tenant), nil)
+	c := callerFrom(ctx)
+	activity, from := s.Models.Activity(time.Duration(in.Minutes)*time.Minute, c.Tenant), s.ownRequestsFrom(c)
+	activity.Requests = slices.DeleteFunc(activity.Requests, func(r apitype.ModelRequest) bool { return r.At.Before(from) })
+	return respond(activity, nil)
+}
+
+// ownRequestsFrom returns when a predecessor of the caller's tenant was removed, or the zero time.
+func (s *modelAPI) ownRequestsFrom(c caller) time.Time {
+	if _, isKnown := s.Loop.Auth().TenantsBegan[c.Tenant]; !isKnown {
+		return time.Time{}
+	}
+	return s.Models.History.Totals.RemovedAt(c.Tenant)
 }
 
 func (s *modelAPI) modelHost(ctx context.Context, in *struct {

@@ -52,7 +52,7 @@ func (s *taskAPI) rerunTask(ctx context.Context, in *struct {
 			return nil, work.Conflictf("the directory and environment of task %d are no longer stored: "+
 				"its owner can rerun it from a shell on the server, or submit it again with gpupool run", in.ID)
 		}
-		if err := s.storeSubmitEnv(ctx, &ev.Spec, in.Body.Shell); err != nil {
+		if _, err := s.storeSubmitEnv(ctx, &ev.Spec, in.Body.Shell); err != nil {
 			return nil, err
 		}
 		out.NewShell = true

@@ -14,6 +14,7 @@ import (
 type rule struct {
 	minRole    work.Role
 	allTenants bool // the caller must see all tenants
+	forTasks   bool // see isOpenToConfinedTask
 }
 
 const (
@@ -26,6 +27,12 @@ const (
 // ruleOf returns an operation's rule. Unlisted operations, such as changes to tenants, require an admin. Handlers
 // further restrict a tenant to its own resources.
 func ruleOf(id string) rule {
+	r := roleRuleOf(id)
+	r.forTasks = isOpenToConfinedTask(id)
+	return r
+}
+
+func roleRuleOf(id string) rule {
 	switch id {
 	case "whoami", "list-models", "get-model", "model-usage":
 		return rule{minRole: work.RoleInference}
@@ -48,7 +55,7 @@ func ruleOf(id string) rule {
 		"stop-rollout":
 		return rule{minRole: asOperator, allTenants: true}
 	}
-	return rule{asAdmin, true}
+	return rule{minRole: asAdmin, allTenants: true}
 }
 
 // describe describes the rule for the OpenAPI document.
@@ -75,7 +82,7 @@ func permit(id string, writes bool) func(huma.Context, func(huma.Context)) {
 		rec.operation, rec.mutates = id, writes
 		c, r := callerFrom(ctx.Context()), r
 		if managesOwnKeys(id) && !c.signedIn() {
-			r = rule{asAdmin, true}
+			r = rule{minRole: asAdmin, allTenants: true}
 		}
 		if err := r.permits(c, writes); err != nil {
 			_, w := humago.Unwrap(ctx)
@@ -95,6 +102,9 @@ func authorizeWrite(ctx context.Context, operationID string) error {
 
 func (r rule) permits(c caller, writes bool) error {
 	switch {
+	case c.onlyTask() != 0 && !r.forTasks:
+		return work.Forbiddenf("task %d runs as nobody, so it may only report on itself, and submit and follow tasks: "+
+			"give it a token with --secret GPUPOOL_TOKEN", c.onlyTask())
 	case c.Role == work.RoleInference && r.minRole != work.RoleInference:
 		return work.Forbiddenf("this is an inference key of tenant %s, which can only call models", c.Tenant)
 	case !c.Role.AtLeast(r.minRole) && c.isLocalShell() && c.AdminGroup != "":

@@ -53,16 +53,20 @@ func (s *submitter) submitSpec(ctx context.Context, spec work.Spec, idempotencyK
 	}
 	s.resolvePool(&spec)
 	spec.ByOwner = s.isOwner(ctx, spec.Tenant)
+	spec.ByTask = callerFrom(ctx).onlyTask()
 	if err := s.checkAdmission(callerFrom(ctx), &spec); err != nil {
 		return out, err
 	}
 	if err := s.resolveUser(ctx, &spec); err != nil {
 		return out, err
 	}
-	if err := s.storeSubmitEnv(ctx, &spec, shell); err != nil {
+	notice, err := s.storeSubmitEnv(ctx, &spec, shell)
+	if err != nil {
 		return out, err
 	}
-	return s.enqueue(ctx, &spec, engine.Submit{Spec: spec})
+	out, err = s.enqueue(ctx, &spec, engine.Submit{Spec: spec})
+	out.Task.Notice = joinNotes(out.Task.Notice, notice)
+	return out, err
 }
 
 // refuseForeignDependency refuses another tenant's task that the caller can list. The engine would call it unknown.
@@ -132,9 +136,9 @@ func (s *submitter) resolveTenant(ctx context.Context, spec *work.Spec) error {
 	}
 	spec.Tenant = s.defaultTenant(c)
 	switch {
-	case c.DefaultTenant != "": // A local user's tenant is created on first use.
+	case c.DefaultTenant != "" && c.Kind == auth.KindUser: // A local user's tenant is created on first use.
 		return s.ensureUserTenant(ctx, c.Identity)
-	case spec.Tenant != "": // A local user without a tenant of their own, such as root, got DefaultTenant.
+	case spec.Tenant != "": // A local user without a tenant of their own, such as root, got DefaultTenant. A task got its own.
 		return nil
 	}
 	// On Kubernetes every namespace becomes a tenant, so there are usually several.
@@ -156,7 +160,7 @@ func (s *submitter) resolveTenant(ctx context.Context, spec *work.Spec) error {
 // one, that is DefaultTenant. The Unix user says nothing, because several tenants' tasks may run as one.
 func (s *submitter) isOwner(ctx context.Context, tenant string) bool {
 	c := callerFrom(ctx)
-	if !c.Role.AtLeast(asAdmin) || !c.seesAllTenants() || s.Loop.OnKubernetes() {
+	if !c.Role.AtLeast(asAdmin) || !c.seesAllTenants() || s.Loop.OnKubernetes() || c.Kind == auth.KindTask {
 		return false
 	}
 	return tenant == cmp.Or(c.DefaultTenant, DefaultTenant)
@@ -204,29 +208,32 @@ func (s *submitter) homeDir(ctx context.Context) string {
 
 // storeSubmitEnv stores the submitter's directory and environment where only the task can read them.
 // Resource limits are read from the calling process, not from the request. The API and the secret store call this
-// record a shell, and spec.ShellEnvName refers to it.
-func (s *submitter) storeSubmitEnv(ctx context.Context, spec *work.Spec, requested *apitype.Shell) (err error) {
+// record a shell, and spec.ShellEnvName refers to it. The notice says which variables were left out.
+func (s *submitter) storeSubmitEnv(ctx context.Context, spec *work.Spec, requested *apitype.Shell) (notice string, err error) {
 	if requested == nil {
-		return nil
+		return "", nil
 	}
 	shell := secrets.Shell{Dir: requested.Dir, Environ: requested.Environ}
+	if !s.isOwnTenant(callerFrom(ctx), spec.Tenant) {
+		notice = withholdVariables(&shell, spec.Tenant)
+	}
 	if requested.Upload != "" {
 		shell.Upload = qualifiedUploadName(callerFrom(ctx), requested.Upload)
 	}
 	if requested.Umask != "" {
 		mask, err := strconv.ParseInt(requested.Umask, 8, 32)
 		if err != nil {
-			return work.Invalidf("invalid umask %q: expected an octal number such as 022", requested.Umask)
+			return "", work.Invalidf("invalid umask %q: expected an octal number such as 022", requested.Umask)
 		}
 		shell.Umask = new(int(mask))
 	}
 	if c := callerFrom(ctx); spec.User != nil && c.isLocalShell() {
 		if shell.Limits, err = people.LimitsOf(c.Peer.PID, c.Peer.UID); err != nil {
-			return work.Conflictf("%s", err)
+			return "", work.Conflictf("%s", err)
 		}
 	}
 	spec.ShellEnvName, err = s.Secrets.SaveShell(spec.Tenant, spec.IdempotencyKey, shell)
-	return err
+	return notice, err
 }
 
 // checkReferences refuses a task that names a missing secret, or a directory, image, volume or network

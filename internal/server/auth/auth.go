@@ -20,6 +20,7 @@ const (
 	KindOIDC        Kind = "oidc"
 	KindCertificate Kind = "certificate"
 	KindUser        Kind = "user" // a local Unix user
+	KindTask        Kind = "task" // a local process of a task that was submitted with a token
 )
 
 // Identity is an authenticated caller.

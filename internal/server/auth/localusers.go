@@ -18,6 +18,8 @@ type Peer struct {
 	Groups   []uint32 // supplementary groups
 	PID      int      // 0 if the process is in another PID namespace
 	Confined bool     // it has no_new_privs, like a task submitted with a token, or cannot be inspected
+
+	Task work.TaskID // the task that it belongs to, or 0
 }
 
 type peerKey struct{}
@@ -44,8 +46,8 @@ type LocalUsers struct {
 	ServerUID uint32 // the server's UID
 }
 
-// overflowUID is the UID that the kernel reports for users with no mapping in the server's user namespace.
-const overflowUID = 65534
+// NobodyUID is the user nobody. The kernel also reports it for users with no mapping in the server's user namespace.
+const NobodyUID = 65534
 
 // OwnerFormat is the format of Identity.Owner for a user's own tenant.
 const OwnerFormat = "uid %d"
@@ -55,9 +57,9 @@ func OwnerOf(uid uint32) string { return fmt.Sprintf(OwnerFormat, uid) }
 
 // Identify returns a local user's identity. IDs come from the kernel, and names from the system's user database.
 func (u LocalUsers) Identify(peer Peer) (Identity, error) {
-	if peer.UID == overflowUID {
-		return Identity{}, errors.New("the server cannot identify your user, which happens inside a user namespace: " +
-			"connect from outside the container, or use a token")
+	if peer.UID == NobodyUID {
+		return Identity{}, errors.New("the server cannot identify you: you are the user nobody, or in a user namespace that it " +
+			"cannot see into, and part of none of its running tasks; connect as a user of its machine, or use a token")
 	}
 	user, err := people.ByID(peer.UID)
 	if err != nil && peer.UID != u.ServerUID {

@@ -8,9 +8,10 @@ import (
 // AuthSnapshot is an immutable copy of the tenants and tokens, so that authentication never waits for a commit.
 // It is replaced before the reply to a change: once a revocation returns, the token no longer works.
 type AuthSnapshot struct {
-	Tenants     map[string]work.Tenant // by name
-	Tokens      map[string]work.Token  // by ID
-	TokensByAge []work.Token           // oldest first
+	Tenants      map[string]work.Tenant // by name
+	Tokens       map[string]work.Token  // by ID
+	TokensByAge  []work.Token           // oldest first
+	TenantsBegan map[string]work.TaskID // see engine.Engine.TenantsBegan
 }
 
 // HasTenant reports whether a tenant exists.
@@ -24,7 +25,7 @@ func (l *Loop) Auth() *AuthSnapshot { return l.auth.Load() }
 
 // refreshAuth rebuilds the snapshot. The caller holds the lock.
 func (l *Loop) refreshAuth() {
-	a := &AuthSnapshot{map[string]work.Tenant{}, map[string]work.Token{}, l.state.Tokens()}
+	a := &AuthSnapshot{map[string]work.Tenant{}, map[string]work.Token{}, l.state.Tokens(), l.state.TenantsBegan()}
 	for _, t := range l.state.Tenants() {
 		a.Tenants[t.Name] = t
 	}

@@ -9,6 +9,7 @@
 package tokentotals
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -98,6 +99,13 @@ func (t *Totals) ForgetTenant(name string) {
 	t.removed[name] = time.Now().Truncate(time.Millisecond).Add(time.Millisecond) // The log has milliseconds.
 	t.mu.Unlock()
 	t.Fold()
+}
+
+// RemovedAt returns when a tenant of this name was last removed, or the zero time.
+func (t *Totals) RemovedAt(name string) time.Time {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return cmp.Or(t.removed[name], t.storedIndex().Removed[name])
 }
 
 // update folds the log, and then calls also, unless that is nil. It returns the index even if it fails.

@@ -8,7 +8,13 @@ import (
 )
 
 // BatchScriptVariable is the prefix of the variables, numbered from 1, that hold the pieces of sbatch's script in base64.
-const BatchScriptVariable = "GPUPOOL_SLURM_SCRIPT_"
+const BatchScriptVariable = BatchPrefix + "SCRIPT_"
+
+// BatchPrefix starts the variables in which Slurm's commands describe a job.
+const BatchPrefix = "GPUPOOL_SLURM_"
+
+// NamedVariable lists, with commas, the variables that a job's --export named.
+const NamedVariable = BatchPrefix + "NAMED"
 
 // EncodeBatchScript returns the environment variables that carry a script.
 func EncodeBatchScript(script []byte) (env []string) {

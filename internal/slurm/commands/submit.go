@@ -162,6 +162,9 @@ func (inv *invocation) setDirectory(s *submission, opts job.Options) (err error)
 // TaskSpec.Shell, which only the task itself can read and which is stored once for an array.
 func (s *submission) attachEnvironment(script []byte) error {
 	env := job.ExportedEnvironment(job.WithoutJobVariables(os.Environ()), s.job.Options.Get("export"))
+	if names := job.ExportedNames(s.job.Options.Get("export")); len(names) > 0 { // Another tenant's job gets only these.
+		env = append(env, program.NamedVariable+"="+strings.Join(names, ","))
+	}
 	// Leave --export out of the job's description, because its value may be too long for one environment variable.
 	s.job.Options = slices.DeleteFunc(s.job.Options, func(o job.Option) bool { return o.Name == "export" })
 	// Record which torch.distributed variables the user has set, so that the job can tell them from gpupool's defaults.

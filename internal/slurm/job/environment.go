@@ -62,6 +62,16 @@ func ExportedEnvironment(env []string, export string) []string {
 	return slices.Concat(env, named)
 }
 
+// ExportedNames returns the variables that --export names.
+func ExportedNames(export string) (names []string) {
+	for _, item := range splitUnquoted(export) {
+		if name, _, _ := strings.Cut(item, "="); !slices.Contains([]string{"", "ALL", "NONE", "NIL"}, strings.ToUpper(item)) {
+			names = append(names, name)
+		}
+	}
+	return names
+}
+
 // splitUnquoted splits at the commas outside quotes, and drops the quotes.
 // A quote that is never closed is an ordinary character.
 func splitUnquoted(list string) (items []string) {

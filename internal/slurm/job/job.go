@@ -29,7 +29,7 @@ const (
 
 // Environment variables that pass state between the commands inside a job.
 const (
-	privatePrefix   = "GPUPOOL_SLURM_"
+	privatePrefix   = program.BatchPrefix
 	Variable        = privatePrefix + "JOB" // the job, as JSON
 	ScriptVariable  = program.BatchScriptVariable
 	StateVariable   = privatePrefix + "STATE"   // a directory for the job's step numbers and locks

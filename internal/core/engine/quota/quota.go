@@ -21,6 +21,7 @@ type (
 	TenantSet struct {
 		Tenant     work.Tenant `json:"tenant"`
 		KeepTokens bool        `json:"kept,omitempty"` // if false, Tenant.Tokens replaces the tenant's legacy tokens
+		IsNew      bool        `json:"new,omitempty"`  // it creates the tenant; never set in format 10 or older
 	}
 
 	// DefaultsSet replaces the quotas that new tenants get.

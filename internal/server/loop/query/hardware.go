@@ -163,7 +163,7 @@ const phaseTaken = "taken"
 // holdingToAPI describes an allocated slice, with its task if that is in scope.
 func (st *State) holdingToAPI(o work.Owner, s work.Slice, scope Scope) apitype.Holding {
 	t := st.Task(o.Task)
-	if t == nil || !scope.Includes(t.Tenant()) {
+	if t == nil || !scope.includesTask(t) {
 		out := apitype.Holding{Phase: phaseTaken, Slice: st.sliceToAPI(o, s, "")}
 		if !scope.LocalUser { // nvidia-smi shows it to local users anyway.
 			out.Slice.Use = nil
@@ -253,7 +253,7 @@ func (st *State) faultToAPI(f *engine.FaultRecord, scope Scope) *apitype.GPUFaul
 		return nil
 	}
 	out := &apitype.GPUFault{At: f.At.Std(), GPU: f.GPU, Code: f.Code, What: f.Description}
-	if t := st.Task(f.Task); t != nil && scope.Includes(t.Tenant()) {
+	if t := st.Task(f.Task); t != nil && scope.includesTask(t) {
 		out.Task = uint64(f.Task)
 	}
 	return out

@@ -35,7 +35,7 @@ func (r Reader) Leases(scope Scope, states []string, first uint64, limit int) (l
 	st := r.lock()
 	defer st.Unlock()
 	for t := range st.TasksAfter(idBefore(first)) {
-		if t.Spec.IsExternalLease() && scope.Includes(t.Tenant()) && wanted[t.State] {
+		if t.Spec.IsExternalLease() && scope.includesTask(t) && wanted[t.State] {
 			leases = append(leases, st.leaseToAPI(t))
 		}
 		if len(leases) > limit {

@@ -77,7 +77,7 @@ func (b *mapBuilder) encodeSlice(gpuID string, o work.Owner, s work.Slice) []int
 	// Use is the utilisation in percent. It and Tenant stay -1 if they are unknown or hidden.
 	row := apitype.MapSlice{Start: s.Start, Units: b.migUnits(s), Milli: s.Milli, Use: -1, Mode: string(s.Mode), Tenant: -1}
 	t := b.Task(o.Task)
-	if t != nil && b.scope.Includes(t.Tenant()) {
+	if t != nil && b.scope.includesTask(t) {
 		row.Task = uint64(o.Task)
 		row.Epoch = o.Epoch
 		row.Member = o.Member

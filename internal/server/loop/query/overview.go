@@ -85,7 +85,7 @@ func (r Reader) foldTasks(scope Scope, f OverviewFilter) apitype.TaskOverview {
 		case !selects(t):
 		case t.HasEnded():
 			ended.add(t, -int64(t.Ended), fold)
-		case !t.IsQueued() && scope.Includes(t.Tenant()):
+		case !t.IsQueued() && scope.includesTask(t):
 			running.add(t, -int64(t.ID), fold)
 		case !t.IsQueued():
 			running.add(t, math.MaxInt64-int64(t.ID), fold)
@@ -104,7 +104,7 @@ func (f OverviewFilter) selector(scope Scope) func(*engine.Task) bool {
 	basic, states := TaskFilter{Tenant: f.Tenant, Pool: f.Pool}, parseStates(f.State)
 	words := strings.Fields(strings.ToLower(f.Search))
 	return func(t *engine.Task) bool {
-		own := scope.Includes(t.Tenant())
+		own := scope.includesTask(t)
 		visible := own || scope.WholeQueue && !t.HasEnded()
 		return visible && (f.Array == 0 || t.Array == f.Array) && basic.matches(t, states) && hasWords(t, words, own)
 	}

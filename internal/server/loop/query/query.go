@@ -71,6 +71,8 @@ type Scope struct {
 	Tenant    string
 	LocalUser bool // the caller is a Unix user of the server's machine
 
+	OnlyTask work.TaskID // if set, it sees only this task of its tenant, and those that this has submitted
+
 	WholeQueue bool // it sees the size, state and times of other tenants' unfinished tasks
 
 	Role work.Role // decides which remedies it is told of; empty if it may change nothing
@@ -80,6 +82,12 @@ type Scope struct {
 
 // Includes reports whether a tenant's resources are visible.
 func (s Scope) Includes(tenant string) bool { return s.All || s.Tenant != "" && s.Tenant == tenant }
+
+// includesTask reports whether a task is visible in full.
+func (s Scope) includesTask(t *engine.Task) bool {
+	inReach := s.OnlyTask == 0 || s.OnlyTask == t.ID || s.OnlyTask == t.Spec.ByTask
+	return s.All || s.Includes(t.Tenant()) && inReach
+}
 
 // seesOwner reports whether a task's tenant is visible even if the task is not. Local users could find it
 // with ps anyway.

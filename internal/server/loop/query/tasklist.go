@@ -57,7 +57,7 @@ func (r Reader) findTasks(scope Scope, f TaskFilter, cursor uint64, limit int) [
 	defer st.Unlock()
 	var found []*engine.Task
 	for t := range st.afterCursor(f, cursor) {
-		visible := scope.Includes(t.Tenant()) || showOtherTenants && !t.HasEnded()
+		visible := scope.includesTask(t) || showOtherTenants && !t.HasEnded()
 		if visible && f.matches(t, wanted) {
 			found = append(found, t)
 		}

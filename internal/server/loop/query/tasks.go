@@ -66,7 +66,7 @@ func TaskNotFound(id work.TaskID) error {
 func (st *State) findTask(scope Scope, id work.TaskID) (*engine.Task, error) {
 	switch t := st.Task(id); {
 	case t == nil:
-	case scope.Includes(t.Tenant()):
+	case scope.includesTask(t):
 		return t, nil
 	case scope.WholeQueue && !t.HasEnded():
 		return nil, work.NotFoundf("task %d belongs to %s and is %s: only its tenant or an admin may read or change it; "+

@@ -24,9 +24,16 @@ const DirVariable = "GPUPOOL_DIR"
 // some of the server's variables, and those that describe the user.
 func InheritedEnv(shell secrets.Shell, u *people.Account, dir string) []string {
 	env := program.WithoutGang(shell.Env()) // A task submitted from inside a distributed job must not join that job.
-	if len(env) > 0 {
-		return append(env, "PWD="+dir)
+	switch {
+	case len(env) == 0:
+		return defaultEnv(u, dir)
+	case shell.Partial:
+		env = append(defaultEnv(u, dir), env...)
 	}
+	return append(env, "PWD="+dir)
+}
+
+func defaultEnv(u *people.Account, dir string) (env []string) {
 	for _, name := range serverVariables {
 		if v, ok := os.LookupEnv(name); ok {
 			env = append(env, name+"="+v)
