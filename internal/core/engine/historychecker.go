@@ -137,7 +137,7 @@ func (h *HistoryChecker) checkQuotaLimit(f Placed) error {
 		return nil
 	}
 	use := e.quota.Usage(tenant.Name)
-	if milli := use.Milli + work.TotalMilli(f.Parts); tenant.LimitGPUs > 0 && float64(milli) > tenant.LimitGPUs*1000 {
+	if milli := use.Milli + work.TotalMilli(f.Parts); milli > use.Milli && tenant.LimitGPUs > 0 && float64(milli) > tenant.LimitGPUs*1000 {
 		return fmt.Errorf("tenant %s now holds %d thousandths, its limit is %g GPUs", tenant.Name, milli, tenant.LimitGPUs)
 	}
 	for _, p := range f.Parts {

@@ -153,3 +153,29 @@ func TestInferenceSweepIsBatchWork(t *testing.T) {
 		}
 	}
 }
+
+func TestGuaranteedJobPassesItsTeamsGang(t *testing.T) {
+	for _, c := range []struct {
+		guarantee float64
+		priority  work.Priority
+		want      string
+	}{{4, work.Normal, "queued running"}, {4, work.High, "queued queued"}, {8, work.Normal, "running queued"}} {
+		l := newMembersLab(t, 2)
+		l.step(SetTenant{work.Tenant{Name: "bob", GuaranteeGPUs: c.guarantee}})
+		l.start("ann", 3, 0)
+		l.start("ann", 3, 0)
+		gang := l.run(work.Spec{Tenant: "bob", Priority: c.priority, Request: work.Request{GPUs: 4, Members: 2}}, time.Hour)
+		job := l.run(work.Spec{Tenant: "bob", Priority: work.Normal, Request: work.Request{GPUs: 4}}, time.Hour)
+		l.after(5*time.Minute, c.want, gang, job)
+	}
+}
+
+func TestTaskWithoutGPUsIgnoresTheGPULimit(t *testing.T) {
+	l := newMembersLab(t, 1)
+	l.start("ann", 2, 0)
+	l.step(SetTenant{work.Tenant{Name: "ann", LimitGPUs: 1}})
+	cpuOnly := l.e.Task(l.submit(work.Spec{Tenant: "ann", Request: work.Request{CPUMilli: 1000}}, time.Hour))
+	if job := l.start("ann", 1, 0); !cpuOnly.IsRunning() || !job.IsQueued() {
+		t.Errorf("the task without a GPU is %s, and the one with a GPU %s", cpuOnly.State, job.State)
+	}
+}

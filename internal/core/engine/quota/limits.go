@@ -61,7 +61,7 @@ func (q *Ledger) WhyOverLimit(tenant string, need Usage) work.Reason {
 		return work.Reason{}
 	}
 	switch use := q.Usage(tenant); {
-	case limits.LimitGPUs > 0 && float64(use.Milli+need.Milli) > limits.LimitGPUs*1000:
+	case need.Milli > 0 && limits.LimitGPUs > 0 && float64(use.Milli+need.Milli) > limits.LimitGPUs*1000:
 		return work.WaitLimit.Reasonf("tenant %s uses %g GPUs of its quota limit of %g; this task needs %g more",
 			tenant, gpus(use.Milli), limits.LimitGPUs, gpus(need.Milli))
 	case exceeds(use.CPUMilli, need.CPUMilli, limits.LimitCPUMilli):
