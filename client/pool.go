@@ -54,6 +54,12 @@ func (c *Client) JudgeGPU(ctx context.Context, gpu, verb, reason string) (apityp
 	return fetch[apitype.GPU](ctx, c, idempotentPost(gpuPath(gpu)+"/"+verb, apitype.GPUReason{Reason: reason}))
 }
 
+// UncordonGPUs uncordons GPUs in one step, so that no task starts while only some are back. Servers before 0.11.0 answer
+// with status 404 or 405. It requires the operator role.
+func (c *Client) UncordonGPUs(ctx context.Context, gpus []string) (apitype.Uncordoned, error) {
+	return fetch[apitype.Uncordoned](ctx, c, idempotentPost("/v1/gpus/uncordon", apitype.GPUNames{GPUs: gpus}))
+}
+
 // Map returns all GPUs and their slices in one compact response.
 func (c *Client) Map(ctx context.Context) (apitype.Map, error) {
 	return fetch[apitype.Map](ctx, c, get("/v1/map"))

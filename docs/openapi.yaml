@@ -7,7 +7,7 @@ components:
           format: date-time
           type: string
         gpus:
-          description: Numbers of the booked GPUs; one that fails before the start is replaced
+          description: Numbers of the booked GPUs; one that goes out of service is replaced
           items:
             format: int64
             type: integer
@@ -17,6 +17,9 @@ components:
           minimum: 0
           type: integer
         pool:
+          type: string
+        problem:
+          description: Which of its GPUs are out of service, and could not be replaced yet
           type: string
         tenant:
           type: string
@@ -481,6 +484,19 @@ components:
         - at
         - gpu
         - code
+      type: object
+    GPUNames:
+      additionalProperties: false
+      properties:
+        gpus:
+          description: Numbers or UUIDs
+          items:
+            type: string
+          maxItems: 100000
+          minItems: 1
+          type: array
+      required:
+        - gpus
       type: object
     GPUReason:
       additionalProperties: false
@@ -2948,6 +2964,9 @@ components:
         advice:
           description: A setting that would let waiting jobs start; only for callers who see all tenants
           type: string
+        affects:
+          description: Which tasks a new mode makes worse off, one kind per line; only in the response to an update
+          type: string
         borrow_from:
           description: Pools whose idle GPUs it may borrow
           items:
@@ -4276,7 +4295,7 @@ components:
         no_share:
           type: boolean
         notice:
-          description: What happens to a task that cannot fit beside the GPUs that are kept for models, or of which fewer fit on a GPU than its fraction suggests
+          description: What happens to a task that cannot fit beside the GPUs that are kept for models, or of which fewer fit on a GPU than its fraction suggests; also the variables that a task for another tenant did not inherit
           type: string
         on_end:
           description: Command that runs when it ends
@@ -5026,6 +5045,9 @@ components:
     Tenant:
       additionalProperties: false
       properties:
+        affects:
+          description: Those lines of warning that say whom the update makes worse off
+          type: string
         configured:
           description: It is defined in the server's configuration file, and cannot be changed through the API
           type: boolean
@@ -5033,6 +5055,9 @@ components:
           description: "For the tenant models: the GPUs that are kept from other tasks"
           format: int64
           type: integer
+        floor_problem:
+          description: "For the tenant models: why other tenants' guaranteed quotas can take their floor, and the remedy"
+          type: string
         guarantee_gpus:
           description: Guaranteed quota in GPUs
           format: double
@@ -5079,7 +5104,7 @@ components:
           format: int64
           type: integer
         warning:
-          description: What the quotas will not do, and names that the server does not know, one per line; only in the response to an update
+          description: Whom the quotas hurt, what they will not do, and names that the server does not know, one per line; only in the response to an update
           type: string
         weight:
           format: double
@@ -5372,6 +5397,24 @@ components:
           type:
             - integer
             - "null"
+      type: object
+    Uncordoned:
+      additionalProperties: false
+      properties:
+        gpus:
+          description: The new state of each GPU that was not refused
+          items:
+            $ref: "#/components/schemas/GPU"
+          type: array
+        refused:
+          description: Why each of the others was
+          items:
+            type: string
+          type:
+            - array
+            - "null"
+      required:
+        - gpus
       type: object
     UsageList:
       additionalProperties: false
@@ -5795,6 +5838,32 @@ paths:
                 $ref: "#/components/schemas/Problem"
           description: Error
       summary: List GPUs with their slices and capabilities
+      tags:
+        - pool
+  /v1/gpus/uncordon:
+    post:
+      description: For operators and admins.
+      operationId: uncordon-gpus
+      requestBody:
+        content:
+          application/json:
+            schema:
+              $ref: "#/components/schemas/GPUNames"
+        required: true
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/Uncordoned"
+          description: OK
+        default:
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/Problem"
+          description: Error
+      summary: Uncordon several GPUs in one step, so that a task that needs them all keeps its place
       tags:
         - pool
   /v1/gpus/{gpu}:

@@ -11,9 +11,11 @@ type Booking struct {
 	ID     uint64    `json:"id"`
 	Tenant string    `json:"tenant"`
 	Pool   string    `json:"pool"`
-	GPUs   []int     `json:"gpus" nullable:"false" doc:"Numbers of the booked GPUs; one that fails before the start is replaced"`
+	GPUs   []int     `json:"gpus" nullable:"false" doc:"Numbers of the booked GPUs; one that goes out of service is replaced"`
 	From   time.Time `json:"from"`
 	To     time.Time `json:"to"`
+
+	Problem string `json:"problem,omitempty" doc:"Which of its GPUs are out of service, and could not be replaced yet"`
 }
 
 // BookingSpec is the request to create a [Booking].

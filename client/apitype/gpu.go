@@ -115,6 +115,17 @@ type GPUReason struct {
 	Reason string `json:"reason,omitempty" maxLength:"512" doc:"Shown with the GPU, and to the owners of its tasks" example:"new cable"`
 }
 
+// GPUNames is the body of a request to uncordon several GPUs.
+type GPUNames struct {
+	GPUs []string `json:"gpus" nullable:"false" minItems:"1" maxItems:"100000" doc:"Numbers or UUIDs"`
+}
+
+// Uncordoned is the response to such a request.
+type Uncordoned struct {
+	GPUs    []GPU    `json:"gpus" nullable:"false" doc:"The new state of each GPU that was not refused"`
+	Refused []string `json:"refused,omitempty" doc:"Why each of the others was"`
+}
+
 // Holding is a slice of a GPU and the task that holds it.
 type Holding struct {
 	Task   uint64 `json:"task,omitempty" doc:"Absent when it belongs to another tenant"`

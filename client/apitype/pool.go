@@ -27,6 +27,8 @@ type Pool struct {
 	TTL       string  `json:"ttl,omitempty" doc:"Default queue TTL"`
 	Warning   string  `json:"warning,omitempty" doc:"How the pool deviates from the recommendations"`
 
+	Affects string `json:"affects,omitempty" doc:"Which tasks a new mode makes worse off, one kind per line; only in the response to an update"`
+
 	MaxRun     string      `json:"max_run,omitempty" doc:"Time limit of the caller's batch jobs; absent if they have none"`
 	TimeLimits []TimeLimit `json:"time_limits,omitempty" doc:"The rules that can apply to the caller; each limit comes from the first matching rule that sets it"`
 	Advice     string      `json:"advice,omitempty" doc:"A setting that would let waiting jobs start; only for callers who see all tenants"`

@@ -40,7 +40,10 @@ type Tenant struct {
 	FloorGPUs  int        `json:"floor_gpus,omitempty" doc:"For the tenant models: the GPUs that are kept from other tasks"`
 	Configured bool       `json:"configured,omitempty" doc:"It is defined in the server's configuration file, and cannot be changed through the API"`
 	Problem    string     `json:"problem,omitempty" doc:"Why its entry in the configuration file was refused; it keeps its earlier quotas"`
-	Warning    string     `json:"warning,omitempty" doc:"What the quotas will not do, and names that the server does not know, one per line; only in the response to an update"`
+	Warning    string     `json:"warning,omitempty" doc:"Whom the quotas hurt, what they will not do, and names that the server does not know, one per line; only in the response to an update"`
+
+	Affects      string `json:"affects,omitempty" doc:"Those lines of warning that say whom the update makes worse off"`
+	FloorProblem string `json:"floor_problem,omitempty" doc:"For the tenant models: why other tenants' guaranteed quotas can take their floor, and the remedy"`
 
 	ReducedGuarantee *float64 `json:"reduced_guarantee_gpus,omitempty" doc:"The guaranteed quota in force, if it is less than guarantee_gpus because all guarantees together exceed the GPUs in service"`
 }

@@ -17,7 +17,7 @@ func (s *Server) configurePools(ctx context.Context, l *loop.Loop) error {
 	if len(pools) == 0 {
 		return fmt.Errorf("there is no valid pool, and no earlier one to keep: %w", s.opts.Config.Refused.Err())
 	}
-	if _, err := l.Apply(ctx, engine.SetPools{Pools: pools}); err != nil {
+	if err := s.administer(ctx, l, engine.SetPools{Pools: pools}); err != nil {
 		return err
 	}
 	if tasks := l.ExemptFromTimeLimit(); len(tasks) > 0 {

@@ -91,7 +91,7 @@ func (s *Server) configureTenants(ctx context.Context, l *loop.Loop) error {
 		}
 	}
 	before := l.Auth().Tenants
-	_, err := l.Apply(ctx, engine.ConfigureTenants{
+	err := s.administer(ctx, l, engine.ConfigureTenants{
 		Tenants:       tenants,
 		UserLimitGPUs: s.opts.Config.Auth.Users.LimitGPUs,
 		Refused:       slices.Sorted(maps.Keys(c.Refused.In("tenants"))),
@@ -106,6 +106,15 @@ func (s *Server) configureTenants(ctx context.Context, l *loop.Loop) error {
 		s.opts.Log.Warn("these tenants are no longer in the configuration, so they now have the default quotas, or none", "tenants", dropped)
 	}
 	return nil
+}
+
+// administer applies a change from the configuration file, and logs whom it hurts.
+func (s *Server) administer(ctx context.Context, l *loop.Loop, change engine.Event) error {
+	hurt, err := l.Administer(ctx, change)
+	for _, warning := range hurt {
+		s.opts.Log.Warn(warning)
+	}
+	return err
 }
 
 // droppedFromFile names the tenants whose quotas came from the configuration file, and no longer do.

@@ -94,6 +94,9 @@ func (a *app) tenantTable(w io.Writer, tenants []apitype.Tenant, _ bool) {
 		if t.FloorGPUs > 0 {
 			fmt.Fprintf(w, "\n%s have a floor of %s\n", t.Name, quotaText(float64(t.FloorGPUs)))
 		}
+		if t.FloorProblem != "" {
+			fmt.Fprintf(w, "\n%s\n", format.Printable(t.FloorProblem))
+		}
 	}
 }
 
@@ -122,9 +125,11 @@ func (a *app) tenantCreateOrSetCmd(name, short string, create bool) *cobra.Comma
 				return err
 			}
 			// The server warns about unknown Unix users and unknown GPU models. A new tenant gets a token and needs no
-			// Unix user, so create prints the warnings only if --limit-model was given.
+			// Unix user, so without --limit-model, create says only whom the quotas hurt.
 			if !create || len(flags.models) > 0 {
 				printWarnings(a.Err, t.Warning)
+			} else {
+				printWarnings(a.Err, t.Affects)
 			}
 			if create {
 				return a.makeToken(ctx, api, apitype.TokenSpec{Role: "tenant", Tenant: args[0], ExpiresIn: expires})

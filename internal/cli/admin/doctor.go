@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -14,6 +15,7 @@ import (
 	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 	"github.com/gpupool/gpupool/internal/cli/doctor"
 	"github.com/gpupool/gpupool/internal/cli/task"
+	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/server/datadir"
 )
 
@@ -24,12 +26,26 @@ type DoctorOptions struct {
 	TLS    client.TLS
 
 	OnlyItsServer bool // the data directory was named, so the system-wide server is not meant
+
+	FloorProblem func(context.Context) string // asks a server that has passed its health check; may be nil
 }
 
 // paintLevel colours text with an ANSI code: green for ok, dim for skip, yellow for warn and red for fail.
 func (a *app) paintLevel(l doctor.Level, text string) string {
 	codes := map[doctor.Level]string{doctor.OK: "32", doctor.Skip: "2", doctor.Warn: "33", doctor.Fail: "31"}
 	return a.Colours().Paint(codes[l], text)
+}
+
+// floorProblem is "" on any error, because most servers have no models, and most users may not see their tenant.
+func (a *app) floorProblem(ctx context.Context) string {
+	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
+	defer cancel()
+	api, err := a.Connect()
+	if err != nil {
+		return ""
+	}
+	t, _ := api.Tenant(ctx, work.ModelsTenant)
+	return t.FloorProblem
 }
 
 func (a *app) doctorCmd() *cobra.Command {
@@ -67,7 +83,13 @@ Exit codes: 0 if no check fails (there may be warnings), 1 if one does, 2 for a 
 			if err != nil {
 				return err
 			}
-			r, err := a.Doctor(c.Context(), DoctorOptions{ServeOptions: o, Server: a.Flags.Server, OnlyItsServer: a.NamesDataDir(), TLS: a.FindTLS(datadir.Server{})})
+			r, err := a.Doctor(c.Context(), DoctorOptions{
+				ServeOptions:  o,
+				Server:        a.Flags.Server,
+				OnlyItsServer: a.NamesDataDir(),
+				TLS:           a.FindTLS(datadir.Server{}),
+				FloorProblem:  a.floorProblem,
+			})
 			if err == nil && runTests {
 				err = a.runGPUTests(c.Context(), &r)
 			}

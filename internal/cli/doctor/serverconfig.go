@@ -18,6 +18,7 @@ type Server struct {
 
 	CertificateExpires time.Time
 	ClockOffset        time.Duration // how far the running scheduler's clock is ahead of the system clock
+	FloorProblem       string        // why guaranteed quotas can take the models' GPUs
 }
 
 // AddServer adds the configuration checks. They can only warn, so the verdict does not change.
@@ -27,6 +28,9 @@ func (r *Report) AddServer(s Server) {
 	}
 	if s.ClockOffset != 0 {
 		r.add("gpupool", "server-clock", clockStepWarning(s.ClockOffset))
+	}
+	if s.FloorProblem != "" {
+		r.add("gpupool", "floor", warn("%s", format.Printable(s.FloorProblem)))
 	}
 	switch {
 	case s.Issuer == "":

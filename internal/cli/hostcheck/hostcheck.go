@@ -150,6 +150,9 @@ func serverCheck(o admin.DoctorOptions, server *doctor.Server) func(context.Cont
 		case resp.StatusCode != http.StatusOK || strings.TrimSpace(string(body)) != "ok":
 			return url, fmt.Errorf("expected ok, got %s: is it gpupool?", resp.Status)
 		}
+		if o.FloorProblem != nil {
+			server.FloorProblem = o.FloorProblem(ctx)
+		}
 		return url, nil
 	}
 }

@@ -103,6 +103,11 @@ func (a *app) listBookings(ctx context.Context, api *client.Client) error {
 			rows = append(rows, []string{fmt.Sprint(b.ID), b.Tenant, bookingPeriod(b), fmt.Sprint(len(b.GPUs)), b.Pool, work.GPUList(b.GPUs)})
 		}
 		format.Table(w, []string{"BOOKING", "TENANT", "WHEN", "GPUS", "POOL", "WHICH"}, rows)
+		for _, b := range all {
+			if b.Problem != "" {
+				fmt.Fprintf(w, "\nbooking %d: %s\n", b.ID, format.Printable(b.Problem))
+			}
+		}
 	})
 }
 

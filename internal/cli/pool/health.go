@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"maps"
+	"net/http"
 	"slices"
 	"strings"
 	"time"
@@ -70,20 +71,12 @@ type gpuAction struct {
 // applyAction applies an action to each named GPU, also after one has failed. With -o json or yaml it prints the GPUs'
 // final state.
 func (a *app) applyAction(ctx context.Context, api *client.Client, names []string, x *gpuAction) error {
-	failed := false
-	updated := []apitype.GPU{}
-	for _, name := range names {
-		// JudgeGPU is the API call that cordons, drains or uncordons a GPU.
-		g, err := api.JudgeGPU(ctx, name, x.verb, x.reason)
-		if ctx.Err() != nil {
-			return ctx.Err()
-		}
-		if err != nil {
-			failed = true
-			a.PrintErrf("gpupool: %s\n", cmdenv.Message(err))
-			continue
-		}
-		updated = append(updated, g)
+	updated, refused, err := x.send(ctx, api, names)
+	if err != nil {
+		return err
+	}
+	for _, why := range refused {
+		a.PrintErrf("gpupool: %s\n", why)
 	}
 	for i := range updated {
 		if x.wait {
@@ -95,15 +88,45 @@ func (a *app) applyAction(ctx context.Context, api *client.Client, names []strin
 	if x.verb == "uncordon" {
 		writeWarnings(a.Err, "gpupool: warning: ", updated)
 	}
-	err := a.Print(updated, func(w io.Writer, _ bool) {
+	err = a.Print(updated, func(w io.Writer, _ bool) {
 		for _, g := range updated {
 			fmt.Fprintln(w, format.Printable(actionResult(g)))
 		}
 	})
-	if err == nil && failed {
+	if err == nil && len(refused) > 0 {
 		return cmdenv.Exit(cmdenv.ExitFailure)
 	}
 	return err
+}
+
+// send returns the GPUs that the server has changed, and its reasons for refusing the others.
+func (x *gpuAction) send(ctx context.Context, api *client.Client, names []string) (updated []apitype.GPU, refused []string, _ error) {
+	if x.verb == "uncordon" && len(names) > 1 {
+		all, err := api.UncordonGPUs(ctx, names)
+		isOldServer := cmdenv.IsNotFound(err) || cmdenv.APIError(err).Status == http.StatusMethodNotAllowed
+		if err != nil && !isOldServer {
+			return []apitype.GPU{}, []string{cmdenv.Message(err)}, ctx.Err()
+		}
+		if err == nil {
+			for _, why := range all.Refused {
+				refused = append(refused, format.Printable(why))
+			}
+			return all.GPUs, refused, nil
+		}
+	}
+	updated = []apitype.GPU{}
+	for _, name := range names {
+		// JudgeGPU is the API call that cordons, drains or uncordons a GPU.
+		switch g, err := api.JudgeGPU(ctx, name, x.verb, x.reason); {
+		case ctx.Err() != nil:
+			return nil, nil, ctx.Err()
+		case err != nil:
+			refused = append(refused, cmdenv.Message(err))
+		default:
+			updated = append(updated, g)
+		}
+	}
+	return updated, refused, nil
 }
 
 // writeWarnings prints each warning once, with the GPUs that have it.

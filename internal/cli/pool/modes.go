@@ -56,6 +56,9 @@ func (a *app) setMode(ctx context.Context, api *client.Client, pool, mode string
 	if err != nil {
 		return err
 	}
+	for warning := range strings.Lines(p.Affects) {
+		a.PrintErrf("gpupool: warning: %s\n", format.Printable(strings.TrimSpace(warning)))
+	}
 	return a.PrintResult(p, "pool %s is %s", p.Name, p.Mode)
 }
 

@@ -55,6 +55,7 @@ func (bp *bookingPolicy) book(ev Book) error {
 func (bp *bookingPolicy) plan(ev Book) (*work.Booking, error) {
 	p := bp.pools.byName[ev.Pool]
 	b := &work.Booking{ID: bp.bookings.NextID(), Tenant: ev.Tenant, Pool: p.Name, From: ev.From, To: ev.From.Add(ev.Duration), By: ev.By}
+	b.ByOperator = ev.Operator
 	if err := bp.checkLimits(p, bp.quota.Tenant(ev.Tenant), b, ev.GPUs); err != nil {
 		return nil, err
 	}
@@ -149,22 +150,26 @@ func (bp *bookingPolicy) checkLimits(p *pool, tenant *work.Tenant, b *work.Booki
 	return bp.quota.CheckBooked(tenant.Name, n+booked)
 }
 
-// chooseGPUs picks up to n GPUs of one model, since a task cannot mix models. Like an oversized task, it takes GPUs of the
-// models' floor only if the pool is too small otherwise.
-func (bp *bookingPolicy) chooseGPUs(b *work.Booking, n int, spareReserved bool) (best []int) {
+// bookableBy returns a test for the GPUs that the models and the queue leave to a booking of n. Like an oversized task, it
+// takes GPUs of the models' floor only if the pool is too small otherwise.
+func (bp *bookingPolicy) bookableBy(b *work.Booking, n int, spareReserved bool) func(gpu int) bool {
 	p := bp.pools.byName[b.Pool]
 	kept := bp.placer.floorGPUs(p)
 	if len(kept) > 0 {
 		beside := bp.placer.floorBeside(p, work.Request{GPUs: 1, Members: n}, true /* onlyUsable */)
 		kept = kept[:min(max(beside, p.Floor.PinnedGPUs), len(kept))]
 	}
+	return func(g int) bool { return !slices.Contains(kept, g) && !(spareReserved && bp.reservedForOthers(b, g)) }
+}
+
+// chooseGPUs picks up to n GPUs of one model, since a task cannot mix models.
+func (bp *bookingPolicy) chooseGPUs(b *work.Booking, n int, spareReserved bool) (best []int) {
+	mayHave := bp.bookableBy(b, n, spareReserved)
 	tried := map[string]bool{}
 	for _, first := range bp.cluster.GPUs {
 		if !tried[first.Model] {
 			tried[first.Model] = true
-			allowed := func(g int) bool {
-				return bp.gpuAt(g).Model == first.Model && !slices.Contains(kept, g) && !(spareReserved && bp.reservedForOthers(b, g))
-			}
+			allowed := func(g int) bool { return bp.gpuAt(g).Model == first.Model && mayHave(g) }
 			if gpus := bp.chooseAmong(b, n, allowed); len(gpus) > len(best) {
 				best = gpus
 			}

@@ -50,7 +50,6 @@ func (bp *bookingPolicy) review(b *booking.Entry) {
 	unusedSince := max(b.UnusedSince, bp.recoveryGraceEnd) // server downtime is not held against the tenant
 	switch {
 	case bp.now < b.From: // the notice period
-		bp.replaceFailedGPUs(b)
 		bp.warnConflictingTasks(b)
 		reviewed.ReviewAt = b.From
 	case bp.now >= b.To:
@@ -82,19 +81,6 @@ func (bp *bookingPolicy) review(b *booking.Entry) {
 		bp.evictConflictingTasks(b)
 	}
 	bp.pools.requestPass(bp.pools.byName[b.Pool])
-}
-
-// replaceFailedGPUs chooses a booking's GPUs anew if any is gone or out of service. The booking may get fewer.
-func (bp *bookingPolicy) replaceFailedGPUs(b *booking.Entry) {
-	unavailable := func(n int) bool { return !bp.inService(bp.gpuAt(n)) }
-	if existing := bp.bookings.GPUs(b); len(existing) == len(b.GPUs) && !slices.ContainsFunc(existing, unavailable) {
-		return
-	}
-	rebooked := b.Booking
-	rebooked.GPUs = bp.chooseGPUs(&rebooked, len(b.GPUs), false /* spareReserved */)
-	if len(rebooked.GPUs) > 0 {
-		bp.emit(Booked{Booking: rebooked})
-	}
 }
 
 func (bp *bookingPolicy) warnConflictingTasks(b *booking.Entry) {

@@ -77,7 +77,7 @@ var factTypes, taskFields = indexFacts(
 	Resuming{}, Resumed{}, MoveFailed{}, SizeSet{}, RestartPlanned{}, RestartCancelled{}, Resizing{}, Resized{},
 	ModeSet{}, ShadowDecision{}, SpecChanged{}, Warned{}, TerminalAttached{}, TasksPurged{}, Booked{},
 	BookingReviewed{}, BookingEnded{}, ModelDefinitionSet{}, StartTimeReached{}, WebhookFinished{}, PodBindingChanged{},
-	StatusNoted{}, NodeSetChanged{}, FloorSet{}, ClaimChanged{},
+	StatusNoted{}, NodeSetChanged{}, FloorSet{}, ClaimChanged{}, PutAtRisk{},
 )
 
 func indexFacts(facts ...Fact) (map[string]reflect.Type, map[reflect.Type][]int) {

@@ -54,11 +54,20 @@ func (gu *guarantees) whyForbiddenBySize(t *Task) work.Reason {
 
 // nonPreemptibleUsage returns the GPUs that bookings and non-preemptible leases hold.
 func (gu *guarantees) nonPreemptibleUsage() *quota.NonPreemptibleUsage {
-	if gu.cached != nil && gu.cachedAt == gu.factsApplied {
-		return gu.cached
+	if gu.cached == nil || gu.cachedAt != gu.factsApplied {
+		gu.cached = gu.usageWithout(nil)
+		gu.cachedAt = gu.factsApplied
 	}
+	return gu.cached
+}
+
+// usageWithout is nonPreemptibleUsage as it would be without a booking.
+func (gu *guarantees) usageWithout(except *booking.Entry) *quota.NonPreemptibleUsage {
 	usage := gu.quota.NewNonPreemptibleUsage()
 	for _, b := range gu.bookings.All() {
+		if b == except {
+			continue
+		}
 		for _, part := range gu.wholeParts(gu.bookings.GPUs(b)) {
 			usage.Add(b.Tenant, part)
 		}
@@ -77,8 +86,6 @@ func (gu *guarantees) nonPreemptibleUsage() *quota.NonPreemptibleUsage {
 			}
 		}
 	}
-	gu.cached = usage
-	gu.cachedAt = gu.factsApplied
 	return usage
 }
 

@@ -49,6 +49,22 @@ func (hw *hardware) setOperatorVerdict(ev SetGPUVerdict) error {
 	return nil
 }
 
+// UncordonGPUs uncordons GPUs in one Step. One by one, only narrow tasks would fit until the last, and they would pass a
+// wide one. A GPU that is refused does not keep the others out of service.
+type UncordonGPUs struct {
+	GPUs []int
+	By   string
+}
+
+func (ev UncordonGPUs) apply(e *Engine) {
+	e.out.RefusedGPUs = map[int]error{}
+	for _, n := range ev.GPUs {
+		if err := e.hardware.setOperatorVerdict(SetGPUVerdict{GPU: n, Action: gpu.VerdictNone, By: ev.By}); err != nil {
+			e.out.RefusedGPUs[n] = err
+		}
+	}
+}
+
 // overrulePrecaution returns a GPU to service although another GPU of its host has failed. The driver keeps reporting
 // the precaution, so the record says which faults were accepted.
 func (hw *hardware) overrulePrecaution(ev SetGPUVerdict) {

@@ -32,7 +32,8 @@ func (pt *passTriggers) observe(f Fact) {
 	case Submitted, WakeRequested, StartTimeReached, // tryArrivals handles new tasks
 		SlicesCreated, Started, Exited, ProcessStateUnknown, StartProgressed, Suspending, Suspended, Resuming, Resumed, Resizing,
 		Renewed, ReleaseRequested, Warned, Checkpointed, UtilisationClassified, RestartPlanned, RestartCancelled, ShadowDecision,
-		StatusNoted, Faulted, HostSharingChanged, ScaleOutRequested, TokenSet, TokenRemoved, ModelDefinitionSet, TasksPurged, WebhookFinished:
+		StatusNoted, Faulted, HostSharingChanged, ScaleOutRequested, TokenSet, TokenRemoved, ModelDefinitionSet, TasksPurged, WebhookFinished,
+		PutAtRisk:
 		// None of these needs a full pass.
 	case StateChanged:
 		pt.requestPassForState(f)

@@ -117,7 +117,11 @@ func (s *scenario) fact(f Fact) string {
 		return fmt.Sprintf("task %d asks for %s from now on", f.Task, f.Request)
 	case Booked:
 		b := f.Booking
-		return fmt.Sprintf("booking %d: %s for %s in %s for %s", b.ID, work.GPUList(b.GPUs), b.Tenant, b.From.Sub(s.now), b.To.Sub(b.From))
+		text := fmt.Sprintf("booking %d: %s for %s in %s for %s", b.ID, work.GPUList(b.GPUs), b.Tenant, b.From.Sub(s.now), b.To.Sub(b.From))
+		if len(b.UnusableGPUs) > 0 {
+			text += ", unusable: " + work.GPUList(b.UnusableGPUs)
+		}
+		return text
 	case BookingReviewed:
 		return fmt.Sprintf("booking %d is reviewed in %s, used: %v", f.ID, f.ReviewAt.Sub(s.now), f.UnusedSince == 0)
 	case BookingEnded:

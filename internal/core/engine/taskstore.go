@@ -53,6 +53,10 @@ func (ts *taskStore) apply(f Fact) {
 		ts.applyChanged(f)
 	case Warned:
 		ts.applyWarned(f)
+	case PutAtRisk:
+		if t := ts.tasks[f.Task]; !slices.Contains(t.PutAtRisk, f.Risk) {
+			t.PutAtRisk = append(slices.Clip(t.PutAtRisk), f.Risk) // A snapshot may still share the old list.
+		}
 	case TerminalAttached:
 		ts.applyTerminalAttached(f)
 	case TasksPurged:

@@ -18,6 +18,18 @@ type Booking struct {
 
 	// OpenGPUs are those of GPUs that the tenant's quota limit would not let it use. Others may start on them.
 	OpenGPUs []int `json:"open,omitempty"`
+	// UnusableGPUs are those of GPUs that are out of service, and for which there is no replacement yet.
+	UnusableGPUs []int `json:"unusable,omitempty"`
+	// ByOperator says that it may take GPUs that are reserved for a queued task.
+	ByOperator bool `json:"by_operator,omitempty"`
+}
+
+// Problem says which of its GPUs cannot be used, or returns "".
+func (b *Booking) Problem() string {
+	if len(b.UnusableGPUs) == 0 {
+		return ""
+	}
+	return GPUList(b.UnusableGPUs) + " cannot be used (see gpupool gpus), and no replacement is available for that time; the booking moves when one is"
 }
 
 // Overlaps reports whether two bookings are in the same pool and overlap in time.

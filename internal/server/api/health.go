@@ -1,11 +1,15 @@
 package api
 
 import (
+	"cmp"
 	"context"
+	"slices"
+	"strconv"
 
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/engine"
 	"github.com/gpupool/gpupool/internal/core/gpu"
+	"github.com/gpupool/gpupool/internal/core/work"
 )
 
 // healthRoutes registers cordon, drain and uncordon.
@@ -34,6 +38,39 @@ func (s *poolAPI) healthRoutes(g group) {
 				return s.setVerdict(ctx, in.GPU, ev)
 			})
 	}
+	register(g, op{
+		id:      "uncordon-gpus",
+		route:   "POST /v1/gpus/uncordon",
+		summary: "Uncordon several GPUs in one step, so that a task that needs them all keeps its place",
+	}, s.uncordonGPUs)
+}
+
+func (s *poolAPI) uncordonGPUs(ctx context.Context, in *struct{ Body apitype.GPUNames }) (*response[apitype.Uncordoned], error) {
+	out := apitype.Uncordoned{GPUs: []apitype.GPU{}}
+	ev := engine.UncordonGPUs{By: callerFrom(ctx).String()}
+	for _, name := range in.Body.GPUs {
+		if g, err := s.Loop.GPU(scopeOf(ctx), name); err != nil {
+			out.Refused = append(out.Refused, err.Error())
+		} else if !slices.Contains(ev.GPUs, g.GPU) {
+			ev.GPUs = append(ev.GPUs, g.GPU)
+		}
+	}
+	reply := s.Loop.ApplyAll(ctx, ev)[0]
+	if reply.Err != nil {
+		return nil, reply.Err
+	}
+	rec := auditRecordOf(ctx)
+	for _, n := range ev.GPUs {
+		g, err := s.Loop.GPU(scopeOf(ctx), strconv.Itoa(n))
+		if err = cmp.Or(reply.RefusedGPUs[n], err); err != nil {
+			out.Refused = append(out.Refused, err.Error())
+			continue
+		}
+		out.GPUs = append(out.GPUs, g)
+		rec.warning = cmp.Or(rec.warning, g.Warning)
+	}
+	rec.object = truncate(work.GPUList(ev.GPUs), 512)
+	return respond(out, nil)
 }
 
 // GPUPath names a GPU.

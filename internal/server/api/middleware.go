@@ -27,6 +27,7 @@ type recorder struct {
 	operation string // empty if no route matched
 	code      string // the error code, if it was rejected
 	mutates   bool   // the operation may change state
+	object    string // what it acted on, if neither its path nor its Location says so
 	warning   string // the precaution that it overruled, or that its token had expired
 }
 
@@ -191,7 +192,7 @@ func (s *server) writeAudit(r *http.Request, rec *recorder, took time.Duration) 
 		Operation: rec.operation,
 		Method:    r.Method,
 		Path:      truncate(r.URL.Path, 512),
-		Object:    rec.Header().Get("Location"),
+		Object:    cmp.Or(rec.object, rec.Header().Get("Location")),
 		Name:      c.Name,
 		By:        c.ID,           // the ID of the caller
 		How:       string(c.Kind), // how the caller authenticated

@@ -2,6 +2,7 @@ package api
 
 import (
 	"context"
+	"strings"
 
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/engine"
@@ -12,7 +13,8 @@ func (s *poolAPI) setMode(ctx context.Context, in *struct {
 	Name string `path:"name" maxLength:"128"`
 	Body apitype.PoolMode
 }) (*response[apitype.Pool], error) {
-	if _, err := s.Loop.Apply(ctx, engine.SetMode{Pool: in.Name, Mode: work.PoolMode(in.Body.Mode), By: callerFrom(ctx).String()}); err != nil {
+	hurt, err := s.Loop.Administer(ctx, engine.SetMode{Pool: in.Name, Mode: work.PoolMode(in.Body.Mode), By: callerFrom(ctx).String()})
+	if err != nil {
 		return nil, err
 	}
 	var out apitype.Pool
@@ -21,6 +23,7 @@ func (s *poolAPI) setMode(ctx context.Context, in *struct {
 			out = p
 		}
 	}
+	out.Affects = strings.Join(hurt, "\n")
 	return respond(out, nil)
 }
 

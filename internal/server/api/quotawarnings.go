@@ -37,8 +37,7 @@ func QuotaWarnings(l *loop.Loop, tenants []work.Tenant) (out []string) {
 	return slices.Concat(out, beyondLimits(l, tenants), guaranteesBeyondGPUs(l, tenants))
 }
 
-// beyondLimits names the tenants that already hold more than their new limits allow, and the queued tasks that those
-// limits would never let start.
+// beyondLimits names the tenants that already hold more than their new limits allow.
 func beyondLimits(l *loop.Loop, tenants []work.Tenant) (out []string) {
 	byName := map[string]work.Tenant{}
 	for _, t := range tenants {
@@ -46,17 +45,9 @@ func beyondLimits(l *loop.Loop, tenants []work.Tenant) (out []string) {
 	}
 	for _, now := range l.Tenants(query.Scope{All: true}, "") {
 		t := byName[now.Name]
-		limit := gpuLimit(t)
-		if now.HeldGPUs > limit || t.MaxRunning > 0 && now.Running > t.MaxRunning {
+		if now.HeldGPUs > gpuLimit(t) || t.MaxRunning > 0 && now.Running > t.MaxRunning {
 			out = append(out, fmt.Sprintf("tenant %s holds %g GPUs in %d tasks, which is above its limit: they keep running, and new tasks wait",
 				now.Name, now.HeldGPUs, now.Running))
-		}
-		if now.Waiting == 0 || math.IsInf(limit, 1) {
-			continue
-		}
-		if tasks := l.QueuedAbove(now.Name, limit); len(tasks) > 0 {
-			out = append(out, fmt.Sprintf("these queued tasks of tenant %s each need more than its limit of %g GPUs, and wait until it is raised: %s",
-				now.Name, limit, abbreviate(tasks)))
 		}
 	}
 	return out

@@ -109,12 +109,14 @@ func (s *tenantAPI) putTenant(ctx context.Context, in *struct {
 		change = engine.SetDefaults{Defaults: t, UserLimitGPUs: s.UserTenantLimit}
 		warnings = append(warnings, reachOfDefaults(s.Loop, t)...)
 	}
-	if _, err := s.Loop.Apply(ctx, change); err != nil {
+	hurt, err := s.Loop.Administer(ctx, change)
+	if err != nil {
 		return nil, err
 	}
 	out, err := s.getTenant(ctx, &NamePath{in.Name})
 	if err == nil {
-		out.Body.Warning = strings.Join(warnings, "\n")
+		out.Body.Warning = strings.Join(append(warnings, hurt...), "\n")
+		out.Body.Affects = strings.Join(hurt, "\n")
 	}
 	return out, err
 }
@@ -124,12 +126,14 @@ func (s *tenantAPI) resetQuota(ctx context.Context, name string, spec apitype.Te
 	if spec != (apitype.TenantSpec{Default: true}) {
 		return nil, work.Invalidf("expected default or quotas, got both: a tenant with a quota of its own does not follow the defaults")
 	}
-	if _, err := s.Loop.Apply(ctx, engine.ResetQuota{Tenant: name, UserLimitGPUs: s.UserTenantLimit}); err != nil {
+	hurt, err := s.Loop.Administer(ctx, engine.ResetQuota{Tenant: name, UserLimitGPUs: s.UserTenantLimit})
+	if err != nil {
 		return nil, err
 	}
 	out, err := s.getTenant(ctx, &NamePath{name})
 	if err == nil {
-		out.Body.Warning = strings.Join(QuotaWarnings(s.Loop, []work.Tenant{s.Loop.Auth().Tenants[name]}), "\n")
+		out.Body.Warning = strings.Join(append(QuotaWarnings(s.Loop, []work.Tenant{s.Loop.Auth().Tenants[name]}), hurt...), "\n")
+		out.Body.Affects = strings.Join(hurt, "\n")
 	}
 	return out, err
 }

@@ -175,6 +175,9 @@ func describeCluster(f engine.Fact) string {
 		if len(b.OpenGPUs) > 0 {
 			text += "; others may use " + work.GPUList(b.OpenGPUs) + " while its tasks fill its quota limit"
 		}
+		if problem := b.Problem(); problem != "" {
+			text += "; " + problem
+		}
 		return text
 	case engine.BookingReviewed:
 		if f.UnusedSince == 0 {

@@ -73,6 +73,8 @@ func describeMove(f engine.Fact) string {
 			return "a client attached to its terminal"
 		}
 		return "no client is attached to its terminal"
+	case engine.PutAtRisk:
+		return "after an admin's change, it " + f.Text
 	case engine.Warned:
 		return "will be preempted at " + f.At.Text() + ": " + f.Reason.Msg
 	case engine.RestartPlanned:

@@ -25,6 +25,12 @@ func (l *Loop) Apply(ctx context.Context, ev engine.Event) (work.TaskID, error) 
 	return reply.Task, reply.Err
 }
 
+// Administer is like Apply for an admin's change of quotas or pools. It returns warnings about whom that hurts.
+func (l *Loop) Administer(ctx context.Context, change engine.Event) ([]string, error) {
+	reply := l.wait(l.send(ctx, engine.AdminChange{Change: change}, nil))
+	return reply.Warnings, reply.Err
+}
+
 // ApplyAll applies events in order, in as few commits as possible. Each succeeds or fails independently.
 func (l *Loop) ApplyAll(ctx context.Context, evs ...engine.Event) (replies []Reply) {
 	var pending []chan Reply

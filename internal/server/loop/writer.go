@@ -30,9 +30,12 @@ type Writer struct {
 
 // Reply is the result of one event.
 type Reply struct {
-	Task    work.TaskID
-	Err     error
-	Refused []engine.RenewalFailure // for engine.RenewAll
+	Task     work.TaskID
+	Err      error
+	Refused  []engine.RenewalFailure // for engine.RenewAll
+	Warnings []string                // for engine.AdminChange
+
+	RefusedGPUs map[int]error // for engine.UncordonGPUs
 }
 
 // Batch is the result of a group of events. Its slices are valid until the next Apply.
@@ -155,6 +158,9 @@ func (w *Writer) handle(now work.Time, ev engine.Event) Reply {
 	if reply.Err != nil {
 		return reply
 	}
+	if wrapped, ok := ev.(engine.AdminChange); ok {
+		ev = wrapped.Change
+	}
 	d, err := w.Rollouts.Decide(w.Engine, ev)
 	if d.Record != nil {
 		w.addFacts(d.Record)
@@ -175,7 +181,7 @@ func (w *Writer) step(now work.Time, ev engine.Event) Reply {
 		c.Revision = w.seq + uint64(len(b.Facts)) // the last fact that the command depends on
 		b.Commands = append(b.Commands, c)
 	}
-	return Reply{out.Task, out.Err, out.Refused}
+	return Reply{out.Task, out.Err, out.Refused, out.Warnings, out.RefusedGPUs}
 }
 
 func (w *Writer) addFacts(facts ...engine.Fact) {

@@ -231,7 +231,7 @@ func (r Reader) Bookings() (all []apitype.Booking) {
 	defer st.Unlock()
 	for _, b := range st.Bookings() {
 		from, to := r.Clocks().ToWall(b.From), r.Clocks().ToWall(b.To)
-		all = append(all, apitype.Booking{ID: b.ID, Tenant: b.Tenant, Pool: b.Pool, GPUs: b.GPUs, From: from.Std(), To: to.Std()})
+		all = append(all, apitype.Booking{ID: b.ID, Tenant: b.Tenant, Pool: b.Pool, GPUs: b.GPUs, From: from.Std(), To: to.Std(), Problem: b.Problem()})
 	}
 	return all
 }

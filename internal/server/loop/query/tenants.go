@@ -3,7 +3,6 @@ package query
 import (
 	"cmp"
 	"maps"
-	"strconv"
 
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/work"
@@ -43,6 +42,7 @@ func (r Reader) Tenants(scope Scope, after string) (out []apitype.Tenant) {
 				_, gpus := st.Floor(p.Name)
 				x.FloorGPUs += len(gpus)
 			}
+			x.FloorProblem = st.DescribeFloorAtRisk()
 		}
 		out = append(out, x)
 	}
@@ -70,19 +70,4 @@ func (st *State) resourcesOf(t work.Tenant) (limits, held *apitype.Resources) {
 		held.Models[name] = float64(st.HeldOfModel(t.Name, name)) / 1000
 	}
 	return &apitype.Resources{Models: maps.Clone(t.LimitModels), CPUs: fromMilli(t.LimitCPUMilli), MemoryMiB: t.LimitMemMiB}, held
-}
-
-// QueuedAbove returns the IDs of a tenant's queued tasks that each request more than a number of GPUs. It leaves out
-// requests by MIG profile or memory, whose size depends on the GPU.
-func (r Reader) QueuedAbove(tenant string, gpus float64) (ids []string) {
-	st := r.lock()
-	defer st.Unlock()
-	for _, t := range st.Tasks() {
-		request := t.Spec.Request
-		milli := (request.GPUs*1000 + request.Milli + request.QuotaOnlyMilli) * request.MemberCount()
-		if t.IsQueued() && t.Tenant() == tenant && fromMilli(int64(milli)) > gpus {
-			ids = append(ids, strconv.FormatUint(uint64(t.ID), 10))
-		}
-	}
-	return ids
 }

@@ -1,0 +1,89 @@
+package engine
+
+import (
+	"slices"
+
+	"github.com/gpupool/gpupool/internal/core/engine/booking"
+	"github.com/gpupool/gpupool/internal/core/work"
+)
+
+// A booking leaves a GPU that goes out of service, for one that a new booking could get. Until there is one it keeps that
+// GPU, which may return, and shows it as unusable.
+
+// leaveUnusableGPUs moves the bookings that need it, and reports whether any changed.
+func (bp *bookingPolicy) leaveUnusableGPUs() (changed bool) {
+	for _, b := range bp.bookings.All() {
+		unusable := bp.unusableGPUs(b, b.GPUs)
+		mayMoveNow := len(unusable) > 0 && bp.pools.byName[b.Pool].scheduled
+		if !mayMoveNow && slices.Equal(unusable, b.UnusableGPUs) {
+			continue
+		}
+		moved := b.Booking
+		if len(unusable) > 0 {
+			moved.GPUs = bp.replacementFor(b, unusable)
+		}
+		moved.UnusableGPUs = bp.unusableGPUs(b, moved.GPUs)
+		moved.OpenGPUs = slices.DeleteFunc(slices.Clone(b.OpenGPUs), func(g int) bool { return !slices.Contains(moved.GPUs, g) })
+		if !slices.Equal(moved.GPUs, b.GPUs) || !slices.Equal(moved.UnusableGPUs, b.UnusableGPUs) {
+			bp.release(b, Booked{Booking: moved})
+			changed = true
+		}
+	}
+	return changed
+}
+
+// unusableGPUs lists those of gpus that are gone or out of service. A cordon lets tasks run on, so a GPU that a booking's
+// tenant is using still serves it.
+func (bp *bookingPolicy) unusableGPUs(b *booking.Entry, gpus []int) (out []int) {
+	isOwn := func(l *Lease) bool { return l.tenant() == b.Tenant && !l.Closing }
+	for _, n := range gpus {
+		isGone := n >= len(bp.cluster.GPUs) || bp.gpuAt(n).Removed() || bp.hostAt(bp.gpuAt(n).Host).Pool != b.Pool
+		if isGone || !bp.inService(bp.gpuAt(n)) && !(bp.now >= b.From && slices.ContainsFunc(bp.leasesOnGPU(n), isOwn)) {
+			out = append(out, n)
+		}
+	}
+	return out
+}
+
+// replacementFor returns the GPUs that a booking should have. They are its present ones if it can get no better.
+func (bp *bookingPolicy) replacementFor(b *booking.Entry, unusable []int) []int {
+	rest := b.Booking
+	rest.From = max(b.From, bp.now)
+	rest.GPUs = slices.DeleteFunc(slices.Clone(b.GPUs), func(g int) bool { return slices.Contains(unusable, g) })
+	spareReserved := !b.ByOperator && bp.beginsWithinADay(&rest)
+
+	// A task's GPUs must be on one host, so a booking that has not begun would rather move as a whole than spread.
+	gpus := bp.completed(&rest, len(b.GPUs), spareReserved)
+	isWorse := len(gpus) < len(b.GPUs) || bp.countHosts(gpus) > bp.countHosts(rest.GPUs)
+	if isWorse && (bp.now < b.From || len(rest.GPUs) == 0) {
+		anew := bp.chooseGPUs(&rest, len(b.GPUs), spareReserved)
+		if len(anew) == len(b.GPUs) && (len(gpus) < len(anew) || bp.countHosts(anew) < bp.countHosts(gpus)) {
+			gpus = anew
+		}
+	}
+	reserve := int(bp.pools.byName[b.Pool].LatencyReserveGPUs * 1000)
+	if len(gpus) == len(rest.GPUs) || bp.guarantees.usageWithout(b).WhyCannotAdd(b.Tenant, bp.guarantees.wholeParts(gpus), reserve) != "" {
+		return b.GPUs
+	}
+	return slices.Sorted(slices.Values(append(gpus, unusable[:len(b.GPUs)-len(gpus)]...)))
+}
+
+// completed returns a booking's GPUs with more of the same model, up to n in all. It prefers the hosts that it is on.
+func (bp *bookingPolicy) completed(b *work.Booking, n int, spareReserved bool) []int {
+	gpus := slices.Clone(b.GPUs)
+	like := bp.bookings.GPUs(bp.bookings.Get(b.ID))
+	if len(gpus) > 0 {
+		like = b.GPUs
+	}
+	if len(like) == 0 {
+		return nil
+	}
+	mayHave := bp.bookableBy(b, n, spareReserved)
+	for _, anyHost := range []bool{false, true} {
+		gpus = append(gpus, bp.chooseAmong(b, n-len(gpus), func(g int) bool {
+			isNear := anyHost || slices.ContainsFunc(b.GPUs, func(own int) bool { return bp.gpuAt(own).Host == bp.gpuAt(g).Host })
+			return isNear && bp.gpuAt(g).Model == bp.gpuAt(like[0]).Model && !slices.Contains(gpus, g) && mayHave(g)
+		})...)
+	}
+	return gpus
+}
