@@ -106,3 +106,22 @@ func TestModelListViews(t *testing.T) {
 		}
 	}
 }
+
+func TestMovedAliasWarnsOfItsKeys(t *testing.T) {
+	w := start(t, options{})
+	for _, m := range []apitype.ModelSpec{{Name: "old", Aliases: []string{"chat"}}, {Name: "new", Tenants: []string{"bob"}}} {
+		m.Command = []string{"sh"}
+		_, err := w.admin.PutModel(t.Context(), m)
+		ok(t, err)
+	}
+	key, err := w.admin.MakeToken(t.Context(), apitype.TokenSpec{Role: "inference", Tenant: "alice"})
+	ok(t, err)
+	move := apitype.ModelUpdate{Fields: []string{"aliases"}, Spec: apitype.ModelSpec{Name: "new", Aliases: []string{"chat"}}}
+	for _, want := range []bool{true, false} { // The second time, nothing moves.
+		m, err := w.admin.UpdateModel(t.Context(), "new", move)
+		ok(t, err)
+		if got := strings.Join(m.Fit.Warnings, "\n"); strings.Contains(got, "cuts off 1 API key: "+key.ID) != want {
+			t.Errorf("got the warnings %q, want one of the key: %v", got, want)
+		}
+	}
+}

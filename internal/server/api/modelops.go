@@ -85,10 +85,20 @@ func (s *modelAPI) updateModel(ctx context.Context, in *struct {
 		}
 	}
 	name := before.Body.ID // The path may have an alias that the update removes.
-	if err := s.Models.Update(ctx, name, in.Body, callerFrom(ctx).User); err != nil {
+	return s.changeModel(ctx, name, func() error { return s.Models.Update(ctx, name, in.Body, callerFrom(ctx).User) })
+}
+
+// changeModel makes a change, and replies with the model. It adds warnings of the keys that have lost an alias.
+func (s *modelAPI) changeModel(ctx context.Context, name string, change func() error) (*response[apitype.Model], error) {
+	warnings := s.Models.WatchAliases(callerFrom(ctx).owns)
+	if err := change(); err != nil {
 		return nil, err
 	}
-	return s.getModel(ctx, &ModelPath{name})
+	reply, err := s.getModel(ctx, &ModelPath{name})
+	if err == nil && reply.Body.Fit != nil {
+		reply.Body.Fit.Warnings = append(reply.Body.Fit.Warnings, warnings()...)
+	}
+	return reply, err
 }
 
 func (s *modelAPI) loadModel(ctx context.Context, in *ModelPath) (*response[apitype.Model], error) {
@@ -161,13 +171,10 @@ func (s *modelAPI) reviseModel(ctx context.Context, in *ModelPath, revise func(n
 	if err == nil && before.Body.Definition != nil {
 		err = allow(*before.Body.Definition)
 	}
-	if err == nil {
-		err = revise(before.Body.ID, allow)
-	}
 	if err != nil {
 		return nil, err
 	}
-	return s.getModel(ctx, in)
+	return s.changeModel(ctx, before.Body.ID, func() error { return revise(before.Body.ID, allow) })
 }
 
 func (s *modelAPI) exportModels(ctx context.Context, _ *struct{}) (*response[apitype.ModelExport], error) {

@@ -260,10 +260,7 @@ func (s *modelAPI) putModel(ctx context.Context, in *struct {
 			Copies: []apitype.ModelCopy{},
 		}, s.Models.Check(ctx, in.Body, callerFrom(ctx).User))
 	}
-	if err := s.Models.Put(ctx, in.Body, callerFrom(ctx).User); err != nil {
-		return nil, err
-	}
-	return s.getModel(ctx, &ModelPath{in.Body.Name})
+	return s.changeModel(ctx, in.Body.Name, func() error { return s.Models.Put(ctx, in.Body, callerFrom(ctx).User) })
 }
 
 // checkContainerRight refuses a model that starts a container to anyone but an admin.

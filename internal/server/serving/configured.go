@@ -187,6 +187,9 @@ func (rl *reloader) reconcile(ctx context.Context, specs []apitype.ModelSpec) (c
 	if err := rl.store.saveAll(ctx, updates); err != nil {
 		return nil, nil, err
 	}
+	for _, warning := range aliasWarnings(all, rl.store.all(), rl.Loop.Auth().TokensByAge) {
+		rl.Log.Warn(warning)
+	}
 	rl.setProblems(problems)
 	return changed, removed, nil
 }
