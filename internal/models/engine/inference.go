@@ -25,6 +25,10 @@ func IsFault(status int) bool {
 	return status >= http.StatusInternalServerError && status != http.StatusNotImplemented
 }
 
+// ErrKeyRefused says that an engine does not accept the key that gpupool gave it, with which all requests are sent.
+var ErrKeyRefused = errors.New("it refuses gpupool's key: remove any --api-key from its command or its --config file, " +
+	"and give clients keys of gpupool")
+
 // Inference describes the smallest request that shows whether an engine answers.
 type Inference struct {
 	// Route is one of ProbeRoutes on which the model has answered clients, or "". An unknown program is asked nothing
@@ -60,6 +64,8 @@ func (k Kind) TryInference(ctx context.Context, c *Client, q Inference, name str
 			return &a, k.bestRoute(ctx, c, q, route), nil
 		case !responded:
 			return nil, "", cmp.Or(fault, err)
+		case status.Status == http.StatusUnauthorized && k.IsKnown(): // An unknown program may want a header that its clients send.
+			return nil, "", fmt.Errorf("%w: %w", ErrKeyRefused, err)
 		case q.Required && k.refusesRoute(status.Status):
 			return nil, "", fmt.Errorf("it is no %s model; if that is intended, repeat the change with --kind and its new kind "+
 				"(chat, completion, embedding or reranking): %w", ModelKindOf(route), err)

@@ -22,6 +22,8 @@ func TestTryInference(t *testing.T) {
 		"embeddings":            {llamaCPP(), chatRoute, [4]int{500, 500, 200, 501}, true, false},
 		"a broken template":     {llamaCPP(), chatRoute, [4]int{500, 200}, false, true},
 		"another task, or busy": {vLLM(), "", [4]int{400, 503, 501, 404}, false, false},
+		"a refused key":         {vLLM(), "", [4]int{401, 401, 401, 401}, false, true},
+		"a program's own login": {anyCommand(), chatRoute, [4]int{401}, false, false},
 		"an unknown program":    {anyCommand(), "", [4]int{500, 500, 500, 500}, false, false},
 		"one that used to chat": {anyCommand(), chatRoute, [4]int{500}, false, true},
 	} {
@@ -44,6 +46,7 @@ func TestRequiredRoute(t *testing.T) {
 		"no chat template":      {vLLM(), chatRoute, [4]int{400, 200}, "", "no chat model; if that is intended, repeat the change with --kind"},
 		"an embedder":           {llamaCPP(), chatRoute, [4]int{500, 500, 200}, "", "no chat model"},
 		"no longer an embedder": {llamaCPP(), "/v1/embeddings", [4]int{200, 200, 501}, "", "no embedding model"},
+		"a refused key":         {vLLM(), chatRoute, [4]int{401}, "", "refuses gpupool's key"},
 		"busy":                  {vLLM(), chatRoute, [4]int{503}, "", ""},
 		"it has learnt to chat": {vLLM(), completionRoute, [4]int{200, 200}, chatRoute, ""},
 		"a picky program":       {anyCommand(), chatRoute, [4]int{422}, "", ""},

@@ -2,6 +2,7 @@ package worker
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
@@ -46,6 +47,9 @@ func (p *process) prove(ctx context.Context, e protocol.Engine, checked bool) (r
 	if e.Probe.OnTrial || e.Probe.Unproven {
 		p.probed.Store(false) // A failure from here on is not one of logprobs.
 		result.Route, err = p.tryInference(ctx, e)
+	}
+	if errors.Is(err, engine.ErrKeyRefused) { // Another start would end the same way.
+		return result, permanentError{err}
 	}
 	if checked && !e.Probe.OnTrial && !e.Probe.Required { // It was asked only for its route.
 		err = nil
