@@ -106,6 +106,9 @@ type Kind struct {
 	compose      func(c *Command, r Recipe)
 	prepare      func(c *Command, s Setup) error
 	setTarget    func(fields map[string]json.RawMessage, servedName string, adapter *LoadedAdapter)
+
+	// hasOneKeySource says that --api-key replaces gpupool's key. llama.cpp accepts both.
+	hasOneKeySource bool
 }
 
 // Switch puts an engine to sleep, or wakes it.

@@ -53,6 +53,7 @@ func sgLang() Kind {
 		isModule:        func(word string) bool { return word == "sglang.launch_server" },
 		entrypoint:      []string{"sglang", "serve"},
 		tritonBackend:   "triton",
+		hasOneKeySource: true,
 		hostTablesMiB:   func(t modelfile.Tables) int64 { return t.PLEMiB }, // srt/arg_groups/model_overrides/qwen4_exp.py
 		parseOptions:    sglangOptions,
 		prepare:         prepareSGLang,

@@ -73,6 +73,7 @@ func vLLM() Kind {
 		isModule:        func(word string) bool { return strings.HasPrefix(word, "vllm.entrypoints.") },
 		entrypoint:      []string{"vllm", "serve"},
 		tritonBackend:   "TRITON_ATTN",
+		hasOneKeySource: true,
 		kernelAdvice:    "; for FlashInfer alone, vllm download-kernels may do",
 		hostTablesMiB:   func(t modelfile.Tables) int64 { return t.PLEMiB + t.EngramMiB },
 		parseOptions:    vllmOptions,
