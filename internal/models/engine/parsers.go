@@ -26,6 +26,8 @@ var (
 		{"<mm:think>", "minimax_m3|auto"},
 		{"<seed:tool_call>", "seed_oss|auto"},
 		{"<|tool_calls_section_begin|>", "kimi_k2"},
+		{"<arg_key> architecture:BailingMoeV3", "ling3"}, // These two may omit the newline that SGLang's glm requires.
+		{"<arg_key> architecture:Laguna", "poolside_v1"},
 		{"<tool_call>{function-name}<arg_key>", "glm47"},
 		{"<arg_key>", "glm45|glm"},
 		{"<tool_call> <function=", "qwen3_coder"},
@@ -49,6 +51,8 @@ var (
 	reasoningRules = []parserRule{
 		{"<|channel|>", "openai_gptoss|gpt-oss"},
 		{"<|tool_call>", "gemma4"},
+		{"<arg_key> architecture:BailingMoeV3", "ling3"},
+		{"<arg_key> architecture:Laguna", "poolside_v1"},
 		{"<arg_key>", "glm45"},
 		{"<minimax:tool_call>", "minimax_m2|minimax"},
 		{"<mm:think>", "minimax_m3|auto"},

@@ -18,6 +18,8 @@ func TestServeParsesToolCalls(t *testing.T) {
 		{"Llama 3.1", "<|start_header_id|>ipython<|end_header_id|>", "vllm", "--tool-call-parser llama3_json"},
 		{"Mistral", "[TOOL_CALLS]", "vllm", "--tool-call-parser mistral"},
 		{"GLM-4.5", "<tool_call>{function-name}\n<arg_key>", "vllm", "--tool-call-parser glm45 --reasoning-parser glm45"},
+		{"BailingMoeV3ForCausalLM", "<tool_call>{function-name}\n<arg_key>", "sglang", "--tool-call-parser ling3 --reasoning-parser ling3"},
+		{"LagunaForCausalLM", "<tool_call> <arg_key>", "sglang", "--tool-call-parser poolside_v1 --reasoning-parser poolside_v1"},
 		{"Qwen3, distilled", "content.split('</think>') add_generation_prompt <｜Assistant｜>", "vllm", "--reasoning-parser deepseek_r1"},
 		{"Qwen2, distilled", "<｜tool▁calls▁begin｜> ```json </think> add_generation_prompt <think>", "vllm", "hermes --reasoning-parser deepseek_r1"},
 		{"Qwen3 Instruct", "<tool_call> <think> </think> add_generation_prompt", "vllm", "--tool-call-parser hermes"},
