@@ -55,8 +55,8 @@ func (u *Usage) IsMistake() bool {
 	return u.Error != "" && !u.Disconnected && !u.deferred && !u.Unserved()
 }
 
-// ContextTokens returns the context that the request needs, whether or not it was served. vLLM and SGLang refuse a
-// request unless its max_tokens fit too. It is 0 for a client's mistake that no context would cure.
+// ContextTokens returns the context that the request needs, whether or not it was served. Unless its max_tokens fit
+// too, SGLang refuses it, and vLLM may end its answer early. It is 0 for a client's mistake that no context would cure.
 func (u *Usage) ContextTokens() int {
 	switch {
 	case u.Error == codeContextLength: // One absurd max_tokens must not make a context look used.

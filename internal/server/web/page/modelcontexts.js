@@ -18,7 +18,7 @@ export function contextsCard(advice) {
     el('p', null, `These models use little of their contexts. With shorter ones, pool ${advice.pool} would need about `,
       `${count(advice.needed_gpus_if_shorter, 'GPU')} instead of ${num(advice.needed_gpus)}.`),
     table(`Contexts in pool ${advice.pool}, in tokens`, columns, advice.models),
-    el('p', null, 'A request beyond its model\'s new context would be refused. To shorten them:'),
+    el('p', null, 'A prompt beyond the new context would be refused, and an answer may end early. To shorten them:'),
     commands.length > 0 && codeBlock(commands.join('\n')),
     advice.models.filter((m) => m.edit).map((m) => el('p', { class: 'note' }, m.edit)));
 }
