@@ -147,7 +147,8 @@ func (e *Endpoint) DescribeSleep(model string) (sentences []string) {
 				if m := e.models[model]; m != nil && s.Backend != "" {
 					kind, _ := engine.Find(m.Engine) // It has started.
 					sentences = append(sentences, "It uses --attention-backend "+s.Backend+", because its engine lacks a usable nvcc or precompiled kernels. "+
-						"For the faster kernels, "+kind.KernelAdvice()+". Then restart the model.")
+						"For the faster kernels, "+kind.KernelAdvice()+". Then restart the model. "+
+						"If its log reports a failed download, a restart may be enough.")
 				}
 				if s.LoaderFailure != "" {
 					sentences = append(sentences, "It uses the default loader, because its --load-format failed: "+s.LoaderFailure+".")

@@ -67,10 +67,21 @@ func toolchainOf(c *Command, gpuMiB int64) string {
 	return fmt.Sprintf("%.8x", sha256.Sum256(fmt.Appendln(nil, facts...)))
 }
 
+// downloadErrors follow any failed download of FlashInfer's kernels, whether or not there is a toolkit.
+const downloadErrors = `Artifact not found locally|Failed to get checksums`
+
+var downloadError = lazyregexp.New(`Error: .*(` + downloadErrors + `)`)
+
+// DownloadAdvice says what to do if FlashInfer could not download its kernels.
+const DownloadAdvice = "let it reach NVIDIA's servers or install flashinfer-cubin, and run gpupool models restart"
+
+// FailedDownload reports whether a line for which LacksToolkit holds blames a download rather than the toolkit.
+func FailedDownload(line string) bool { return downloadError().MatchString(line) && LacksToolkit(line) }
+
 // toolkitError matches what is logged when the toolkit is missing, incomplete or too old for the GPU. On a B200, FlashInfer
 // downloads kernels before it compiles, so it may fail at that first (flashinfer/jit/cubin_loader.py).
 var toolkitError = lazyregexp.New(`Error: .*(Could not find (nvcc|CUDA installation)|CUDA_HOME.* not set|No such file.*nvcc'|` + // FlashInfer, TVM, PyTorch
-	`Artifact not found locally|Failed to get checksums|` +
+	downloadErrors + `|` +
 	`requires DeepGEMM|DeepGEMM backend is (un|not )available|FlashInfer (backend is|sparse MLA decode APIs are) not available)|` + // vLLM
 	`nvcc: (command )?not found|nvcc: No such file|nvcc fatal|cannot find -lcudart|fatal error: cu\w+\.h: No such file`) // ninja's commands
 

@@ -33,6 +33,11 @@ func (h *history) fallBack(p *process) {
 		p.output.note("the model needs --attention-backend %s instead", h.fallback.Backend)
 		return
 	}
+	if p.output.failureLines().noDownload {
+		p.output.note("the engine could not download its kernels; starting it with --attention-backend %s. For the faster kernels, %s",
+			h.fallback.Backend, engine.DownloadAdvice)
+		return
+	}
 	p.output.note("the engine lacks a usable nvcc or precompiled kernels; starting it with --attention-backend %s. For the faster kernels, %s",
 		h.fallback.Backend, p.kind.KernelAdvice())
 }
@@ -53,6 +58,9 @@ func (h *history) giveUpFallback(p *process, cause error) error {
 		return cause
 	}
 	h.fallback, h.fallbackOnTrial = engine.Fallback{}, false
+	if logged.noDownload { // The outage may pass, so this is not permanent.
+		return fmt.Errorf("its engine could not download its kernels: %s: %w", engine.DownloadAdvice, cause)
+	}
 	cause = fmt.Errorf("%s: %w", p.kind.ExplainMissingToolkit(&p.command), cause)
 	if logged.noToolkit {
 		return permanentError{cause}

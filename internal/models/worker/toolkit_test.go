@@ -64,3 +64,10 @@ func TestFailureSaysWhatToInstall(t *testing.T) {
 		unittest.Equal(t, "starts", h.awaitLog("started with", c.starts), c.starts)
 	}
 }
+
+func TestFailedDownloadIsNoMissingToolkit(t *testing.T) {
+	const failure = "AssertionError: Failed to get checksums.txt from fmha" // flashinfer/jit/attention/modules.py
+	h := newHarness(t, Options{})
+	h.want(as(mock("vllm", "m", "MOCK_FAULT=dies: "+failure), awake))
+	unittest.Contains(t, "failure", h.await("m", failed).Failure, "could not download its kernels")
+}
