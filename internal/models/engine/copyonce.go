@@ -22,6 +22,9 @@ const (
 
 // allowsCopyOnce reports whether an option has run in make test-cuda, or has no bearing on what is done to the weights.
 func (f flag) allowsCopyOnce() bool {
+	if f.matches(attentionFlag) { // gpupool itself adds this one where a toolkit is missing.
+		return strings.EqualFold(first(f.values), "TRITON_ATTN")
+	}
 	return f.matches("-tp", "--tensor-p|arallel-size", "-q", "--quantization", "--dtype", "--runner", "--enforce-eager",
 		"--enable-lora", "--max-loras", "--max-lora-r|ank", vllmSleepModeFlag, "--sleep-mode-offload-cudagraph",
 		// These select files.

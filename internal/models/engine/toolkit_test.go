@@ -55,3 +55,9 @@ func TestCompilersFitFreeMemory(t *testing.T) {
 		}
 	}
 }
+
+func TestAdvisedBackendKeepsTheFasterSleep(t *testing.T) {
+	for backend, want := range map[string]bool{vLLM().tritonBackend: true, "FLASHINFER": false} {
+		unittest.Equal(t, backend, flag{"--attention-backend", []string{backend}}.allowsCopyOnce(), want)
+	}
+}
