@@ -13,6 +13,9 @@ func TestEachEnginesOverflowGetsItsCode(t *testing.T) {
 		"The decoder prompt (length 9000) is longer than the maximum model length of 8192.",
 		"The input (9000 tokens) is longer than the model's context length (8192 tokens).",
 		"Input length (8190 tokens) exceeds the maximum allowed length (8186 tokens).",
+		"The engine prompt length 8192 exceeds the max_model_len 8192. Please reduce prompt.",
+		"max_tokens=9000 cannot be greater than max_model_len=max_total_tokens=8192. Please request fewer output tokens.",
+		"max_completion_tokens is too large: 9000.This model supports at most 8192 completion tokens.",
 		"the request exceeds the available context size, try increasing it",
 	} {
 		e := parseEngineError(http.StatusBadRequest, []byte(text))

@@ -176,6 +176,10 @@ func isContextOverflow(text string) bool {
 	switch {
 	case has("maximum context length"), has("longer than the maximum model length"): // vLLM
 		return true
+	case has("exceeds the max_model_len"), has("greater than max_model_len"): // vLLM, for Responses and for max_tokens
+		return true
+	case has("max_completion_tokens is too large"): // SGLang, if they exceed the context
+		return true
 	case has("longer than the model's context length"), has("exceeds the maximum allowed length"): // SGLang
 		return true
 	}
