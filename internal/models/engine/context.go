@@ -1,17 +1,19 @@
 package engine
 
 import (
+	"cmp"
 	"slices"
 	"strconv"
 )
 
 // FixedContext is the context length that a command's options give each request, or 0 if they give none.
 func (k Kind) FixedContext(o Options) int {
+	limit := cmp.Or(o.SlotTokens, o.KVTokens)
 	switch {
 	case o.SplitContext:
-		return o.KVTokens / max(o.MaxConcurrency, 1)
+		return min(o.KVTokens/max(o.MaxConcurrency, 1), limit)
 	case k.SharedContext:
-		return o.KVTokens
+		return min(o.KVTokens, limit)
 	}
 	return max(o.ContextTokens, 0)
 }

@@ -152,6 +152,7 @@ func llamaVariables() [][2]string {
 		{"OVERRIDE_TENSOR", "-ot"}, {"MMPROJ", "-mm"}, {"SPEC_DRAFT_MODEL", "-md"}, {"MODEL_DRAFT", "-md"},
 		{"SPEC_DRAFT_HF_REPO", "-hfd"}, {"DEVICE", "-dev"}, {"N_PARALLEL", "-np"}, {"SWA_FULL", "--swa-full"}, {"KV_UNIFIED", "-kvu"},
 		{"TENSOR_SPLIT", "-ts"}, {"SPLIT_MODE", "-sm"}, {"MAIN_GPU", "-mg"}, {"FIT", "-fit"}, {"FIT_TARGET", "-fitt"},
+		{"N_CPU_FFN", "-ncffn"}, {"LAZY_MODE", "-lzm"}, {"KV_UNIFIED_PER_SLOT", "--kv-unified-per-slot"},
 	}
 }
 
@@ -182,20 +183,24 @@ func llamaOptions(f flags, env []string) Options {
 	if f.value("-dev", "--device") == "none" {
 		gpuLayers, partlyOnCPU = 0, true
 	}
+	ffnOnCPU := parseCount(f.value("-ncffn", "--n-cpu-ffn")) > 0
+	readsLazily := slices.Contains([]string{"on", "auto"}, f.value("-lzm", "--lazy-mode"))
 	o := Options{
 		Source:          cmp.Or(f.value("-m", "--model"), f.value("-hf", "-hfr", "--hf-repo"), f.value("-mu", "--model-url")),
 		KVTokens:        int(parseCount(f.value("-c", "--ctx-size"))),
 		MaxConcurrency:  f.maxConcurrency(defaultLlamaSlots, "-np", "--parallel"),
 		FullWindows:     f.has("--swa-full"),
 		CPUExpertLayers: int(min(parseCount(f.value("-ncmoe", "--n-cpu-moe")), 1<<10)),
-		EstimateUnreliable: partlyOnCPU ||
+		SlotTokens:      int(min(parseCount(f.value("--kv-unified-per-slot")), 1<<30)),
+		EstimateUnreliable: partlyOnCPU || ffnOnCPU || readsLazily ||
 			f.has("-cmoe", "--cpu-moe", "-ncmoe", "--n-cpu-moe", "-ot", "--override-tensor", "-nkvo", "--no-kv-offload", "-mm", "--mmproj",
 				"-md", "--model-draft", "--spec-draft-model", "-hfd", "-hfrd", "--hf-repo-draft", "--spec-draft-hf"),
 	}
 	o.GPUs, o.FullContext = llamaSelection(f), f.value("-c", "--ctx-size") == "0"
 	o.MovesTensors = slices.ContainsFunc(f.options, func(x flag) bool { return x.namesDevices() && strings.Contains(first(x.values), "=CPU") })
+	o.MovesTensors = o.MovesTensors || ffnOnCPU
 	// --fit leaves the layers alone once the user has placed any.
-	placed := len(o.GPUs.Shares) > 1 || o.CPUExpertLayers > 0 || f.has("-ot", "--override-tensor", "-cmoe", "--cpu-moe")
+	placed := len(o.GPUs.Shares) > 1 || o.CPUExpertLayers > 0 || ffnOnCPU || f.has("-ot", "--override-tensor", "-cmoe", "--cpu-moe")
 	if !placed && slices.Contains([]string{"", "auto", "-1"}, layers) && !slices.Contains([]string{"off", "false", "0"}, f.value("-fit", "--fit")) {
 		o.FitMarginMiB = cmp.Or(min(parseCount(first(splitList(f.value("-fitt", "--fit-target")))), 1<<20), defaultFitMarginMiB)
 	}

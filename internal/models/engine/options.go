@@ -31,6 +31,7 @@ type Options struct {
 	AutoContext                  bool // the engine shortens its context to fit its memory
 	BatchTokens                  int  // --max-num-batched-tokens, or llama.cpp's -ub
 	SplitContext                 bool // each of llama.cpp's slots has its own part of KVTokens
+	SlotTokens                   int  // llama.cpp's --kv-unified-per-slot limits each request's part of KVTokens
 	CacheBlocks                  int  // vLLM's --max-num-seqs: a model with recurrent layers needs as many blocks
 	MaxConcurrency               int  // requests that the engine runs at a time, as set or by default; it queues the rest
 
@@ -39,7 +40,7 @@ type Options struct {
 	WeightsOffloadMiB  int64   // --cpu-offload-gb, for each device
 	GPULayers          *int    // llama.cpp's -ngl; nil means all
 	CPUExpertLayers    int     // llama.cpp's --n-cpu-moe
-	MovesTensors       bool    // llama.cpp's -ot keeps some weights on the CPU
+	MovesTensors       bool    // llama.cpp's -ot or --n-cpu-ffn keeps some weights on the CPU
 	FullContext        bool    // llama.cpp's -c 0 asks for all that the model supports
 	FitMarginMiB       int64   // see cost.Model
 

@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"reflect"
+	"slices"
 	"strings"
 	"testing"
 
@@ -178,4 +179,19 @@ func TestKindLookups(t *testing.T) {
 	unittest.Contains(t, "relative to the directory", err, "")
 	_, err = LookPath("absent", "", nil)
 	unittest.Contains(t, "searched", err, "("+bin+")")
+}
+
+func TestLlamaOptionsThatSaveMemory(t *testing.T) {
+	for text, want := range map[string][]any{ // unreliable, moves tensors, context
+		"-ncffn 8":                                 {true, true, 0},
+		"--n-cpu-ffn 0 -lzm off -c 4096":           {false, false, 4096},
+		"--lazy-mode on":                           {true, false, 0},
+		"-c 4096 --kv-unified-per-slot 1024":       {false, false, 1024},
+		"-c 4096 -np 8 --kv-unified-per-slot 1024": {false, false, 512},
+	} {
+		o := llamaCPP().Options(strings.Fields("llama-server -m m "+text), nil)
+		if got := []any{o.EstimateUnreliable, o.MovesTensors, llamaCPP().FixedContext(o)}; !slices.Equal(got, want) {
+			t.Errorf("%s: got %v, want %v", text, got, want)
+		}
+	}
 }
