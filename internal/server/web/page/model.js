@@ -50,7 +50,8 @@ function runningCard(requests) {
 
 function notes({ reason, revision, fit }) {
   const failure = revision?.state === 'failed' && `The last change failed, so the revision before it serves. ${revision.failure ?? ''}`;
-  return [failure || reason, revision?.state === 'rolling_out' && `A change is rolling out. ${revision.waits ?? ''}`, ...fit?.warnings ?? [], fit?.context_advice].filter(Boolean);
+  return [failure || reason, revision?.state === 'rolling_out' && `A change is rolling out. ${revision.waits ?? ''}`, ...fit?.warnings ?? [],
+    ...fit?.context_advice?.split('\n') ?? []].filter(Boolean);
 }
 
 function summary({ usage = [], running, waiting, cache }, requests) {
