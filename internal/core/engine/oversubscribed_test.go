@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/site/hosttest"
 )
 
 var firstOversubscribed = flag.Uint64("oversubscribed", 0, "the first seed of TestEqualTenantsGetEqualService")
@@ -55,7 +56,7 @@ func oversubscribed(seed uint64) (served map[string]int, atArrival, later int, e
 }
 
 func TestEqualTenantsGetEqualService(t *testing.T) {
-	pools := uint64(100)
+	pools := uint64(hosttest.Scaled(t, 100))
 	if testing.Short() {
 		pools = 5
 	}

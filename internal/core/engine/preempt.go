@@ -270,7 +270,7 @@ func (pr *preemptor) hostStateHash() (hash uint64, cacheable bool) {
 	}
 
 	dependsOnOtherState := pr.withinGuarantee || pr.reclaimsLoan || pr.reclaimsFloor || pr.mayResize ||
-		pr.hasLowerPriorityVictims || pr.reservationOverstayed
+		pr.hasLowerPriorityVictims || pr.reservationOverstayed || pr.task.milliReservedForInference() > 0
 	return hash, !dependsOnOtherState
 }
 
