@@ -85,7 +85,28 @@ func (bp *bookingPolicy) plan(ev Book) (*work.Booking, error) {
 	if reason := bp.guarantees.nonPreemptibleUsage().WhyCannotAdd(b.Tenant, bp.guarantees.wholeParts(b.GPUs), int(p.LatencyReserveGPUs*1000)); reason != "" {
 		return nil, work.OverLimitf("a booking may use only its tenant's guaranteed quota and GPUs that are guaranteed to no one; %s", reason)
 	}
+	if !ev.Operator && bp.beginsWithinADay(b) && bp.forbidsReservedTask(b) {
+		return nil, work.Conflictf("cannot book %d GPUs: the GPUs that are guaranteed to no one are reserved for a queued task of "+
+			"another tenant, which cannot be preempted; only an operator can book those less than a day ahead", ev.GPUs)
+	}
 	return b, nil
+}
+
+// forbidsReservedTask reports whether a booking would use up what the guaranteed quotas leave to another tenant's
+// non-preemptible task, for which GPUs are reserved.
+func (bp *bookingPolicy) forbidsReservedTask(b *work.Booking) bool {
+	if !bp.quota.AnyGuarantee() {
+		return false
+	}
+	with := bp.guarantees.usageWithout(nil)
+	for _, part := range bp.guarantees.wholeParts(b.GPUs) {
+		with.Add(b.Tenant, part)
+	}
+	return slices.ContainsFunc(bp.pools.byName[b.Pool].backfillReservations(), func(r *Reservation) bool {
+		t := bp.tasks[r.Task]
+		size := []work.Part{{QuotaOnlyMilli: bp.minMilli(t)}}
+		return t.Tenant() != b.Tenant && t.nonPreemptible() && with.WhyCannotAdd(t.Tenant(), size, t.milliReservedForInference()) != ""
+	})
 }
 
 // describeEarliestStart says when a refused booking could begin instead, or returns "". It tries the times at which an

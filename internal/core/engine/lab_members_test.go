@@ -148,7 +148,8 @@ func (l *lab) watchFirstTask(tenant string) {
 		took := anyGPU(x.heldParts(), func(g int) bool { return slices.Contains(kept, g) })
 		l.expect("first task", !took, "task %d took a GPU that was kept for task %d", x.Task, first.ID)
 	}
-	if keepsReservation {
+	// The manual says that a task is not first while its own tenant's limit blocks it.
+	if keepsReservation && l.e.placer.whyBlocked(first).Code != work.WaitLimit {
 		l.expect("first task", first.Reservation() != nil, "task %d lost its reservation to tenant %s", first.ID, tenant)
 	}
 }

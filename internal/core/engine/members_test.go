@@ -179,3 +179,16 @@ func TestTaskWithoutGPUsIgnoresTheGPULimit(t *testing.T) {
 		t.Errorf("the task without a GPU is %s, and the one with a GPU %s", cpuOnly.State, job.State)
 	}
 }
+
+func TestBookingLeavesRoomForANonPreemptibleFirstTask(t *testing.T) {
+	l := newMembersLab(t, 2)
+	l.step(SetTenant{work.Tenant{Name: "lim", GuaranteeGPUs: 2}})
+	l.start("ann", 3, time.Hour)
+	l.start("ann", 3, time.Hour)
+	steady := work.Spec{Tenant: "bob", Request: work.Request{GPUs: 4}}
+	steady.NoPreempt = true
+	l.run(steady, time.Hour)
+	l.refuses(l.booking("eve", 3, 5*time.Hour), "it could begin at")
+	l.step(l.booking("eve", 2, 5*time.Hour))
+	l.step(l.booking("lim", 2, 5*time.Hour))
+}
