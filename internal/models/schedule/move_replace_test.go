@@ -2,6 +2,7 @@ package schedule
 
 import (
 	"fmt"
+	"strings"
 	"testing"
 	"time"
 
@@ -115,5 +116,26 @@ func TestModelThatFallsBehindAsksForAWorkerBesideIdleOnes(t *testing.T) {
 		}
 		w.s.claimForReplica(m)
 		unittest.Equal(t, "claims", m.class.account.ClaimEnd() > w.now, isBehind)
+	}
+}
+
+func TestModelsDoNotKeepSwappingBesideAnIdleGPU(t *testing.T) {
+	for size, swaps := range map[string]bool{"50": true, "30": false} {
+		w := playing(t, "a pauses gpu="+size+"; b pauses gpu="+size, "keep-warm; worker 1 awake=a asleep=b")
+		id := 0
+		serve := func(rounds int) (log string) {
+			for range rounds {
+				for _, name := range []string{"a", "b"} {
+					id++
+					log += w.play(t, fmt.Sprintf("ask %s %d then=3s; over %[2]d then=20s", name, id))
+				}
+			}
+			return log
+		}
+		serve(6)
+		unittest.Equal(t, "it asks for a free GPU with "+size, w.s.classes[0].desired.Spare > 0, swaps)
+		w.play(t, "worker 2")
+		unittest.Equal(t, "a model moves there", strings.Contains(serve(3), "is awake on 2"), swaps)
+		unittest.Equal(t, "swaps after that", strings.Contains(serve(3), "sleep"), false)
 	}
 }

@@ -160,7 +160,7 @@ func (s *planner) setTarget(c *class, holdChange, spareChange int) {
 	}
 	c.account.Replan(s.now, s.cfg.WorkerIdleTimeout/2, capacity.Plan{
 		Hold: shared + holdChange, Spare: shared + spareChange, Present: shared,
-		InUse: c.maxReplicas > 0 || lingers, Active: s.isActive(c), Evicts: s.evictsBesideFreeGPUs(c),
+		InUse: c.maxReplicas > 0 || lingers, Active: s.isActive(c), Evicts: s.evictsBesideFreeGPUs(c) || s.swapsForLackOfWorker(c),
 	})
 }
 
@@ -180,6 +180,12 @@ func (s *planner) evictsBesideFreeGPUs(c *class) bool {
 	hasNewWorker := slices.ContainsFunc(c.workers, func(w *worker) bool { return w.joinedAt >= c.evictedAt })
 	workerWouldHelp := !hasNewWorker && c.size() < len(c.models)
 	return !s.cfg.Autoscaled && justEvicted && workerWouldHelp
+}
+
+// swapsForLackOfWorker reports whether engines of the class keep swapping, and none of its workers is there to take one.
+func (s *planner) swapsForLackOfWorker(c *class) bool {
+	return slices.ContainsFunc(c.workers, func(w *worker) bool { return w.hasEngine(s.keepsSwapping) }) &&
+		!slices.ContainsFunc(c.workers, func(w *worker) bool { return len(w.engines) == 0 })
 }
 
 func (s *planner) isPlanned(m *model) bool { return m.inUse(s.now) && !m.broken(s.now) }
