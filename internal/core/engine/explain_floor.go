@@ -12,6 +12,9 @@ func (pl *placer) describeOversized(t *Task) string {
 	if !pl.oversized(t) || !pl.cluster.Feasible(t.pool.Name, t.request(), true /* onlyUsable */) {
 		return ""
 	}
+	if pl.needsPinnedGPUs(t) {
+		return pl.describePins(t.pool)
+	}
 	outcome := "it is not preempted for them, so requests that need its GPUs are refused until it ends"
 	quiet := "for " + work.FormatDuration(work.FloorQuiet)
 	if !pl.awaitsQuiet(t) {
@@ -50,6 +53,8 @@ func (pl *placer) whyFloor(t *Task) work.Reason {
 		reason.Msg = "other tasks are ahead of it for the next free GPUs; " + reason.Msg
 	case p.Floor.PinnedGPUs >= len(kept):
 		reason.Msg += "; pinned models never lend them"
+	case pl.heldByPins(p) >= len(kept):
+		reason.Msg += "; pinned models never lend the GPUs of their workers"
 	case pl.mayBorrowFloor(t):
 		reason.Msg += "; once they have been unused for 2h, this task can borrow them"
 	default:

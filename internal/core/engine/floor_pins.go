@@ -3,6 +3,7 @@ package engine
 import (
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/gpupool/gpupool/internal/core/work"
 )
@@ -70,4 +71,46 @@ func (e *Engine) DescribeEffectOnModels(t *Task) string {
 	}
 	return fmt.Sprintf("the models in use need %d GPUs to fit beside the pinned ones, and this task leaves them fewer, "+
 		"so requests to some may be refused until it ends (gpupool models)", floor.BesidePinsGPUs)
+}
+
+// heldByPins counts the first GPUs of a pool's floor, which no task gets while its models stay pinned. A pin keeps its whole
+// worker, which may have been started for a wider model.
+func (pl *placer) heldByPins(p *pool) int {
+	if p.Floor == nil {
+		return 0
+	}
+	gpus := map[int]bool{}
+	for _, id := range p.Floor.PinnedWorkers {
+		if t := pl.tasks[id]; t != nil && t.lease != nil && !t.lease.Closing && !t.lease.isReplaced() {
+			for _, g := range gpusOf(t.lease.heldParts()) {
+				gpus[g] = true
+			}
+		}
+	}
+	return max(len(gpus), p.Floor.PinnedGPUs)
+}
+
+// needsPinnedGPUs reports whether a task fits only on GPUs that pins hold, and has no right to them.
+func (pl *placer) needsPinnedGPUs(t *Task) bool {
+	p := t.pool
+	overridesFloor := !pl.pools.floorIsGuaranteed() && pl.pools.withinGuarantee(t)
+	if overridesFloor || t.Spec.ByOwner && pl.couldShareFloor(p, t.request()) || t.request().IsFractional() && p.Floor.Request.IsFractional() {
+		return false
+	}
+	return pl.floorBeside(p, t.request(), true /* onlyUsable */) < min(pl.heldByPins(p), len(pl.floorGPUs(p)))
+}
+
+// describePins tells such a task what keeps it waiting, and how to end that.
+func (pl *placer) describePins(p *pool) string {
+	const maxNamed = 3
+	var commands []string
+	for _, arguments := range p.Floor.Unpins[:min(len(p.Floor.Unpins), maxNamed)] {
+		commands = append(commands, "gpupool models set "+arguments)
+	}
+	if len(commands) == 0 || len(p.Floor.Unpins) > maxNamed {
+		commands = append(commands, "gpupool models set NAME --pinned=false")
+	}
+	return fmt.Sprintf("pinned models keep all %d GPU(s) of their workers, even empty ones, and it does not fit beside those: "+
+		"ask an admin to unpin them until it has started (%s); it then waits for a pause in the models' requests",
+		pl.heldByPins(p), strings.Join(commands, "; "))
 }

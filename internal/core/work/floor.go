@@ -49,6 +49,9 @@ type Floor struct {
 	PinnedWorkers []TaskID `json:"pinned_workers,omitempty"`
 	EmptyWorkers  []TaskID `json:"empty_workers,omitempty"` // have no engines, so they are given up first
 
+	// Unpins has the arguments of gpupool models set that unpin each pinned model, for those that all tenants may know of.
+	Unpins []string `json:"unpins,omitempty"`
+
 	// BesidePinsGPUs is the fewest with which each of Models has room beside the pinned ones; 0 if none is pinned.
 	BesidePinsGPUs int `json:"beside_pins_gpus,omitempty"`
 

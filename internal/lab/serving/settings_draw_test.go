@@ -161,6 +161,7 @@ func TestEverySettingIsDrawn(t *testing.T) {
 	reasons := map[string]string{
 		"Launch": "TestChanges draws it", "OnTrial": "TestChanges draws it",
 		"Family":       "it follows from the files, and team-fine-tunes has it",
+		"Unpin":        "it is only the text of a remedy",
 		"FilesOn":      "it is observed, not set",
 		"PastRequests": "it is observed, not set",
 		"Hosts":        "the simulator has no node selectors",

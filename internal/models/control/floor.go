@@ -158,6 +158,7 @@ func (f *floor) update(now work.Time, l poolLoad) *work.Floor {
 	}
 	if len(pinned) > 0 {
 		out.PinnedGPUs = max(oneWorkerEach(pinned), f.fewestGPUs(pinned))
+		out.Unpins = unpins(pinned)
 		out.BesidePinsGPUs = f.fewestGPUs(used)
 		least = max(least, f.fewestGPUs(regular))
 	}

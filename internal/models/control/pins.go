@@ -47,6 +47,15 @@ func (f *floor) fewestGPUs(models []schedule.Demand) int {
 	return f.packings[0].fewest
 }
 
+func unpins(pinned []schedule.Demand) (all []string) {
+	for _, d := range pinned {
+		if d.Unpin != "" {
+			all = append(all, d.Unpin)
+		}
+	}
+	return all
+}
+
 // packing is a result of fewestGPUs. The floor is updated every second, which is too often to repeat its searches.
 type packing struct {
 	shares        []layout.Share

@@ -206,6 +206,7 @@ func (m *Model) schedulerModel() event.Model {
 		Parallel:           cmp.Or(m.Parallel, m.EngineConcurrency),
 		ParallelFromEngine: m.Parallel == 0 && m.EngineConcurrency > 0,
 		Pinned:             m.Pinned,
+		Unpin:              m.publicUnpin(),
 		MinReplicas:        m.MinCopies,
 		MaxReplicas:        m.MaxCopies(),
 		TTFT:               m.TTFTLimit,

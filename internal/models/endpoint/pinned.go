@@ -74,3 +74,11 @@ func (m *Model) UnpinFlags() string {
 	}
 	return strings.Join(flags, " ")
 }
+
+// publicUnpin is the model's entry in work.Floor.Unpins, or "". Every job's owner may see that.
+func (m *Model) publicUnpin() string {
+	if !m.StaysAwake() || len(m.Tenants) > 0 {
+		return ""
+	}
+	return m.Name + " " + m.UnpinFlags()
+}

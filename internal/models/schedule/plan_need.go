@@ -125,6 +125,8 @@ func (s *planner) heldBecause(c *class) capacity.Cause {
 		return c.cause
 	case s.cfg.Autoscaled || slices.ContainsFunc(c.workers, (*worker).isSurplus):
 		return capacity.Leaving
+	case !slices.ContainsFunc(c.workers, func(w *worker) bool { return !w.hasPinned() }):
+		return capacity.Pinned
 	}
 	return capacity.Unwanted
 }

@@ -20,7 +20,7 @@ const (
 	Margin     Cause = "the plan keeps a margin for bursts"
 	RecentPeak Cause = "the load was higher in the last minutes"
 	FreeGPUs   Cause = "they were free, and make answers faster"
-	Evictions  Cause = "engines were stopped for lack of GPU memory"
+	Evictions  Cause = "engines were stopped or swapped for lack of GPU memory"
 	Resident   Cause = "busy models have GPUs of their own"
 	Rewarm     Cause = "a task had taken a worker, and its models are started again"
 )
@@ -39,6 +39,7 @@ const (
 // The causes of workers that a class has beyond those that it asks for.
 const (
 	Leaving  Cause = "workers have yet to be emptied and given back"
+	Pinned   Cause = "pinned models keep all GPUs of their workers"
 	Unwanted Cause = "they keep models warm while no job wants them"
 )
 
@@ -60,7 +61,7 @@ type Plan struct {
 
 	InUse  bool // a model of the class has had requests lately
 	Active bool // one has requests now, or must run
-	Evicts bool // its engines are being stopped for GPU memory, and another worker would prevent that
+	Evicts bool // its engines are being stopped or swapped for GPU memory, and another worker would prevent that
 }
 
 // Account is what a class has been promised. The zero value wants no worker.

@@ -61,6 +61,8 @@ type Model struct {
 	MinReplicas int  // how many of them are Pinned; 0 means all that its load starts
 	Pinned      bool // always awake
 
+	Unpin string // see work.Floor.Unpins
+
 	ParallelFromEngine bool // Parallel is the engine's own limit, so requests queued behind it do not time out
 
 	TTFT time.Duration // SLO for the first token; default 10 s
