@@ -7,42 +7,75 @@ import (
 	"strings"
 
 	"github.com/gpupool/gpupool/internal/models/cost"
+	"github.com/gpupool/gpupool/internal/models/layout"
+	"github.com/gpupool/gpupool/internal/models/phase"
 	"github.com/gpupool/gpupool/internal/models/shorten"
 )
 
-// adviseOnSharing says which shorter context would let a model be awake beside more of the others, or returns "". The
-// context in the way may be a neighbour's, if that was added first.
+// adviseOnSharing says which shorter context would end the swaps in a model's pool, or returns "". The context in the way
+// may be a neighbour's, if that was added first.
 func (s *Serving) adviseOnSharing(rm *resolvedModel, all []*resolvedModel) string {
 	dev := cmp.Or(s.devices(rm.Class)...) // The pool prefers the smallest.
 	if rm.spread.Count > 0 {
 		dev = rm.largestDevice
 	}
-	var peers []*resolvedModel
+	models := []*resolvedModel{rm}
 	for _, other := range all {
 		if rm.mayShareGPUWith(other) && dev.size(other.Memory).AwakeMiB > 0 {
-			peers = append(peers, other)
+			models = append(models, other)
 		}
 	}
-	usableMiB, ownMiB := cost.Usable(dev.sliceMiB), dev.size(rm.Memory).AwakeMiB
+	sharing := s.describeSharing(models, dev)
 	for _, tokens := range shorten.Lengths() {
-		shorterMiB := s.awakeMiBWith(rm, dev, tokens)
-		if gained := newNeighbours(peers, dev, usableMiB-ownMiB, usableMiB-shorterMiB); gained != "" {
+		var shorterMiB []int64
+		for _, m := range models {
+			shorterMiB = append(shorterMiB, s.awakeMiBWith(m, dev, tokens))
+		}
+		changed, beside := sharing.Shorten(0, shorterMiB)
+		if changed == nil {
+			continue
+		}
+		other, neighbours := models[changed[len(changed)-1]], listNeighbours(models, beside)
+		switch {
+		case other == rm:
 			return fmt.Sprintf("With a shorter context it would take %s, and could be awake beside %s. %s",
-				gib(shorterMiB), gained, s.offerContext(tokens, rm))
+				gib(shorterMiB[0]), neighbours, s.offerContext(tokens, rm))
+		case len(changed) == 1:
+			return fmt.Sprintf("It could be awake beside %s if that had a shorter context. %s", other.Name, s.offerContext(tokens, other))
 		}
-		for _, other := range peers {
-			if ownMiB+dev.size(other.Memory).AwakeMiB <= usableMiB {
-				continue
-			}
-			switch otherMiB := s.awakeMiBWith(other, dev, tokens); {
-			case ownMiB+otherMiB <= usableMiB:
-				return fmt.Sprintf("It could be awake beside %s if that had a shorter context. %s", other.Name, s.offerContext(tokens, other))
-			case shorterMiB+otherMiB <= usableMiB:
-				return fmt.Sprintf("It could be awake beside %s if both had a shorter context. %s", other.Name, s.offerContext(tokens, rm, other))
-			}
-		}
+		return fmt.Sprintf("It could be awake beside %s if both had a shorter context. %s", other.Name, s.offerContext(tokens, rm, other))
 	}
 	return ""
+}
+
+// describeSharing says where some models of a pool run, and what they hold there. A slot is as wide as the widest of them.
+func (s *Serving) describeSharing(models []*resolvedModel, dev device) layout.Sharing {
+	sharing, width := layout.Sharing{CapacityMiB: cost.Usable(dev.sliceMiB)}, 1
+	index := map[string]int{}
+	for i, m := range models {
+		index[m.Name], width = i, max(width, m.Memory.Devices)
+		sharing.Models = append(sharing.Models, layout.Sharer{MiB: dev.size(m.Memory).AwakeMiB, Pinned: m.StaysAwake()})
+	}
+	slots := map[[2]uint64]int{} // by worker, and place in it
+	for _, worker := range s.endpoint.Ledgers() {
+		for _, e := range worker.Engines {
+			i, isListed := index[e.Model]
+			if !isListed || e.Changes == string(phase.Cold) {
+				continue
+			}
+			id := [2]uint64{worker.Task, uint64(e.Device / width)}
+			if _, isKnown := slots[id]; !isKnown {
+				slots[id] = len(slots)
+			}
+			sharing.Models[i].Slot, sharing.Models[i].HeldMiB = slots[id], e.AwakeMiB
+		}
+	}
+	gpus := 0
+	for _, h := range s.Loop.ModelGPUs(s.Loop.PoolOrFirst(models[0].Class.Pool)) {
+		gpus += h.ForModels
+	}
+	sharing.Slots = max(gpus/width, len(slots), 1)
+	return sharing
 }
 
 // mayShareGPUWith reports whether only their sizes decide if two models can be awake on one GPU.
@@ -69,27 +102,16 @@ func (s *Serving) awakeMiBWith(rm *resolvedModel, dev device, tokens int) int64 
 	return dev.size(memory).AwakeMiB
 }
 
-// newNeighbours describes the peers that fit into moreMiB but not into freeMiB, or returns "".
-func newNeighbours(peers []*resolvedModel, dev device, freeMiB, moreMiB int64) string {
+func listNeighbours(models []*resolvedModel, beside []int) string {
 	const maxNamed = 3
+	if len(beside) > maxNamed {
+		return fmt.Sprintf("the %d others at once", len(beside))
+	}
 	var names []string
-	var totalMiB int64
-	for _, other := range peers {
-		mib := dev.size(other.Memory).AwakeMiB
-		totalMiB += mib
-		if freeMiB < mib && mib <= moreMiB {
-			names = append(names, other.Name)
-		}
+	for _, i := range beside {
+		names = append(names, models[i].Name)
 	}
-	switch {
-	case len(names) > maxNamed:
-		return fmt.Sprintf("%s or %d more", strings.Join(names[:maxNamed], ", "), len(names)-maxNamed)
-	case len(names) > 0:
-		return strings.Join(names, " or ")
-	case freeMiB < totalMiB && totalMiB <= moreMiB:
-		return fmt.Sprintf("the %d others at once", len(peers))
-	}
-	return ""
+	return strings.Join(names, " and ")
 }
 
 // offerContext gives the way to a context, in a line for each model.
