@@ -170,6 +170,17 @@ func TestGuaranteedJobPassesItsTeamsGang(t *testing.T) {
 	}
 }
 
+func TestOwnSweepDoesNotStarveTheGang(t *testing.T) {
+	l := newMembersLab(t, 1)
+	l.step(SetTenant{work.Tenant{Name: "ann", GuaranteeGPUs: 2}})
+	l.start("ann", 1, time.Hour)
+	wide := l.start("ann", 4, 0)
+	for range 20 {
+		l.start("ann", 1, 90*time.Minute)
+	}
+	l.after(61*time.Minute, "running", wide)
+}
+
 func TestTaskWithoutGPUsIgnoresTheGPULimit(t *testing.T) {
 	l := newMembersLab(t, 1)
 	l.start("ann", 2, 0)
