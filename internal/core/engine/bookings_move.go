@@ -35,14 +35,17 @@ func (bp *bookingPolicy) leaveUnusableGPUs() (changed bool) {
 // unusableGPUs lists those of gpus that are gone or out of service. A cordon lets tasks run on, so a GPU that a booking's
 // tenant is using still serves it.
 func (bp *bookingPolicy) unusableGPUs(b *booking.Entry, gpus []int) (out []int) {
-	isOwn := func(l *Lease) bool { return l.tenant() == b.Tenant && !l.Closing }
 	for _, n := range gpus {
 		isGone := n >= len(bp.cluster.GPUs) || bp.gpuAt(n).Removed() || bp.hostAt(bp.gpuAt(n).Host).Pool != b.Pool
-		if isGone || !bp.inService(bp.gpuAt(n)) && !(bp.now >= b.From && slices.ContainsFunc(bp.leasesOnGPU(n), isOwn)) {
+		if isGone || !bp.inService(bp.gpuAt(n)) && !bp.isInUse(b, n) {
 			out = append(out, n)
 		}
 	}
 	return out
+}
+
+func (bp *bookingPolicy) isInUse(b *booking.Entry, gpu int) bool {
+	return bp.now >= b.From && slices.ContainsFunc(bp.leasesOnGPU(gpu), func(l *Lease) bool { return l.tenant() == b.Tenant && !l.Closing })
 }
 
 // replacementFor returns the GPUs that a booking should have. They are its present ones if it can get no better.
@@ -52,14 +55,20 @@ func (bp *bookingPolicy) replacementFor(b *booking.Entry, unusable []int) []int 
 	rest.GPUs = slices.DeleteFunc(slices.Clone(b.GPUs), func(g int) bool { return slices.Contains(unusable, g) })
 	spareReserved := !b.ByOperator && bp.beginsWithinADay(&rest)
 
-	// A task's GPUs must be on one host, so a booking that has not begun would rather move as a whole than spread.
+	// A task's GPUs must be on one host. So a booking that is not in use would rather move as a whole than spread, and it
+	// spreads only in its notice period, when a GPU has little time left to return.
+	hosts := max(bp.countHosts(bp.bookings.GPUs(b)), 1)
+	maySpread := b.From.Add(-booking.Notice) <= bp.now && bp.now < b.From
 	gpus := bp.completed(&rest, len(b.GPUs), spareReserved)
-	isWorse := len(gpus) < len(b.GPUs) || bp.countHosts(gpus) > bp.countHosts(rest.GPUs)
-	if isWorse && (bp.now < b.From || len(rest.GPUs) == 0) {
+	isInUse := slices.ContainsFunc(rest.GPUs, func(g int) bool { return bp.isInUse(b, g) })
+	if !isInUse && (len(gpus) < len(b.GPUs) || bp.countHosts(gpus) > hosts) {
 		anew := bp.chooseGPUs(&rest, len(b.GPUs), spareReserved)
 		if len(anew) == len(b.GPUs) && (len(gpus) < len(anew) || bp.countHosts(anew) < bp.countHosts(gpus)) {
 			gpus = anew
 		}
+	}
+	if bp.countHosts(gpus) > hosts && !maySpread {
+		return b.GPUs
 	}
 	reserve := int(bp.pools.byName[b.Pool].LatencyReserveGPUs * 1000)
 	if len(gpus) == len(rest.GPUs) || bp.guarantees.usageWithout(b).WhyCannotAdd(b.Tenant, bp.guarantees.wholeParts(gpus), reserve) != "" {

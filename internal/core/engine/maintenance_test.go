@@ -77,3 +77,15 @@ func TestMovingBookingStaysWithItsTasksAndOnOneHost(t *testing.T) {
 	l.judge(gpu.VerdictCordon, 0)
 	l.isBooked([]int{4, 5, 6, 7}, nil)
 }
+
+func TestShortCordonDoesNotSpreadABooking(t *testing.T) {
+	for _, in := range []time.Duration{0, 5 * time.Hour} {
+		l := newMembersLab(t, 2)
+		l.step(l.booking("eve", 4, in))
+		l.start("ann", 1, 0)
+		l.judge(gpu.VerdictCordon, 0)
+		l.isBooked([]int{0, 1, 2, 3}, []int{0})
+		l.judge(gpu.VerdictNone, 0)
+		l.isBooked([]int{0, 1, 2, 3}, nil)
+	}
+}
