@@ -131,7 +131,7 @@ func (l *Loop) run(ctx context.Context) error {
 	l.clock.Store(new(newClock(l.writer.Engine.Now(), work.TimeOf(l.wall()))))
 	l.post(ctx, engine.ResendAfterRecovery{}) // The engine resends the commands that a restart may have lost.
 	if l.cfg.Pools != nil {
-		l.post(ctx, engine.SetPools{Pools: l.cfg.Pools})
+		l.post(ctx, engine.AdminChange{Change: engine.SetPools{Pools: l.cfg.Pools}})
 	}
 	for name, hosts := range l.orphanedHosts() { // Their site is no longer configured.
 		l.post(ctx, engine.Inventory{Site: name, Partial: true, Unreachable: hosts})
@@ -215,6 +215,10 @@ func (l *Loop) commit(ctx context.Context, batch []request) (time.Duration, erro
 			r.reply <- reply
 		} else if reply.Err != nil {
 			l.cfg.Log.Warn("an event was refused", "event", fmt.Sprintf("%T", r.ev), "err", reply.Err)
+		} else {
+			for _, warning := range reply.Warnings {
+				l.cfg.Log.Warn(warning)
+			}
 		}
 	}
 	l.dispatch(ctx, out)
