@@ -83,8 +83,9 @@ func (l *lab) actAsMember(tenant string) (keepsReservation bool) {
 func (l *lab) parkAndExtend(t *Task) {
 	extend := ChangeSpec{Task: t.ID, MaxRuntime: new(70 * time.Hour)}
 	wasRefused := t.Spec.MaxRuntime > 0 && !l.accepts(extend)
-	waiting := l.e.Pools()[0].Waiting
-	if l.accepts(Park{t.ID, t.Tenant()}) && wasRefused && l.e.Pools()[0].Waiting == waiting {
+	before := l.e.Leases()
+	isNew := func(x *Lease) bool { return x.ResumedFromEpoch == 0 && !slices.Contains(before, x) }
+	if l.accepts(Park{t.ID, t.Tenant()}) && wasRefused && !slices.ContainsFunc(l.e.Leases(), isNew) {
 		l.expect("parked", !l.accepts(extend), "task %d was extended only once it was parked", t.ID)
 	}
 }
