@@ -58,7 +58,7 @@ func OwnerOf(uid uint32) string { return fmt.Sprintf(OwnerFormat, uid) }
 // Identify returns a local user's identity. IDs come from the kernel, and names from the system's user database.
 func (u LocalUsers) Identify(peer Peer) (Identity, error) {
 	if peer.UID == NobodyUID {
-		return Identity{}, errors.New("the server cannot identify you: you are the user nobody, or in a user namespace that it " +
+		return Identity{}, errors.New("the server cannot identify your user: you are nobody, or in a user namespace that it " +
 			"cannot see into, and part of none of its running tasks; connect as a user of its machine, or use a token")
 	}
 	user, err := people.ByID(peer.UID)

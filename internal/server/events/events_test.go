@@ -88,6 +88,7 @@ var descriptions = []struct {
 	{engine.ClaimChanged{ClaimStatus: engine.ClaimStatus{Ended: true}}, "has no claim on its GPUs, which any job may have; it keeps its state"},
 	{engine.TerminalAttached{Attached: true}, "a client attached to its terminal"},
 	{engine.Warned{At: soon, Reason: why}, "will be preempted at 2026-12-03 10:30:30Z: why"},
+	{engine.PutAtRisk{Text: "cannot start"}, "after an admin's change, it cannot start"},
 	{engine.RestartCancelled{Reason: "others wait by now"}, "the announced move is cancelled: others wait by now"},
 	{engine.Resizing{Owner: owner, Slices: []work.Slice{share}, Reason: why}, "member 2: is being resized to 30% and 20GiB of GPU 3 in place: why"},
 	{engine.Resized{}, "is resized"},
