@@ -7,6 +7,7 @@ import (
 	"math"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -61,6 +62,23 @@ func Seed(t testing.TB, seed uint64) (failure string, listed bool) {
 		}
 	}
 	return "", false
+}
+
+// Seeds returns n seeds from first on. Without -short, it adds those that are listed for the running test, so that no
+// line of the list goes unchecked.
+func Seeds(t testing.TB, first uint64, n int) (seeds []uint64) {
+	t.Helper()
+	for i := range uint64(n) {
+		seeds = append(seeds, first+i)
+	}
+	test, _, _ := strings.Cut(t.Name(), "/")
+	for _, e := range read(t) {
+		seed, err := strconv.ParseUint(e.name, 10, 64)
+		if e.kind == "seed" && e.test == test && err == nil && !testing.Short() && !slices.Contains(seeds, seed) {
+			seeds = append(seeds, seed)
+		}
+	}
+	return seeds
 }
 
 // Judge fails the test unless a seed's result is what the list says. err is nil if the seed passed.
