@@ -218,6 +218,8 @@ queue:
   ttl: 1h
   # Weight of priority against age and fair share, 0 to 1. 0.7 suits pools that mostly train.
   priority_weight: 0.7
+  # How long a task is first in the queue before GPUs stand empty for it. Until then, later jobs that fit may start. That shortens most waits, and lengthens those of wide jobs beside a sweep.
+  reserve_after: 0s
   # Most queued tasks per pool. 0: no limit.
   capacity: 1000
   # Fraction of the queue's capacity above which submissions get 429 with Retry-After. The rest is kept for high priority, and for tenants with less than their share of the queue.

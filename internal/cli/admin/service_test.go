@@ -3,6 +3,7 @@ package admin
 import (
 	"os"
 	"testing"
+	"time"
 
 	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 	"github.com/gpupool/gpupool/internal/cli/systemd"
@@ -16,6 +17,15 @@ func TestInitialConfig(t *testing.T) {
 		c, err := config.Parse("installed", []byte(initialConfig(systemd.Unit{User: user})))
 		if apart := c.Process.Users["models"] == systemd.ModelsUser; err != nil || c.Process.DefaultUser != want || apart != (want != "") {
 			t.Errorf("service user %q: default task user = %q, %v; want %q", user, c.Process.DefaultUser, err, want)
+		}
+	}
+}
+
+func TestOnlyANewServiceDelaysReservations(t *testing.T) {
+	for text, want := range map[string]time.Duration{initialConfig(systemd.Unit{}): 6 * time.Hour, config.Example(): 0, "": 0} {
+		c, err := config.Parse("installed", []byte(text))
+		if err != nil || c.WorkPools()[0].ReserveAfter != want {
+			t.Errorf("got %v, %v; want %v", c.Queue.ReserveAfter, err, want)
 		}
 	}
 }

@@ -41,7 +41,7 @@ func validatePools(pools []work.Pool) error {
 		weight := (&pool{Pool: p}).priorityWeight()
 		inRange := weight >= 0 && weight <= 1 &&
 			p.BackPressureFraction >= 0 && p.BackPressureFraction <= 1 &&
-			p.MaxQueueLength >= 0 && p.BacklogThreshold >= 0 && p.LatencyReserveGPUs >= 0
+			p.MaxQueueLength >= 0 && p.BacklogThreshold >= 0 && p.LatencyReserveGPUs >= 0 && p.ReserveAfter >= 0
 		if !inRange {
 			return work.Invalidf(
 				"pool %s: weight and back-pressure must be between 0 and 1, and limits must not be negative", p.Name)

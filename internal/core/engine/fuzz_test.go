@@ -50,7 +50,7 @@ func sampleFacts() []Fact {
 		StartTimeReached{1}, WebhookFinished{1, "why"},
 		HoldChanged{1, true, "ann"},
 		Checkpointed{1, true},
-		ReservationSet{1, 8, []work.Part{part}, []work.TaskID{2}, []work.TaskID{3}, true, 7, 1000, 10, 5, true, 9},
+		ReservationSet{1, 8, []work.Part{part}, []work.TaskID{2}, []work.TaskID{3}, true, 7, 1000, 10, 11, 5, true, 9},
 		ScaleOutRequested{"p", 11, 4.5},
 		Placed{1, 2, []work.Part{part}, 3, Backfill{4, 5, true}, floorLoan, true},
 		FloorSet{"p", &work.Floor{GPUs: 2}},

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/test/exemptions"
 )
 
 // drawLabPool changes each of the installed settings with a chance of about a third. One lab in five keeps them all.
@@ -53,6 +54,25 @@ func drawLabPool(r *rand.Rand, installed work.Pool) work.Pool {
 	return p
 }
 
+// firstPatientSeed is the seed from which labs and full pools have queue.reserve_after. Those below it keep the default.
+const firstPatientSeed = 1_000_000
+
+// drawReserveAfter takes nothing from the seed's own stream, so that a lab's other draws do not depend on it.
+func drawReserveAfter(seed uint64) time.Duration {
+	if seed < firstPatientSeed {
+		return 0
+	}
+	return pickOf(rand.New(rand.NewPCG(seed, 3)), 30*time.Minute, 6*time.Hour, 6*time.Hour, 24*time.Hour)
+}
+
+// labSeeds returns the listed seeds, n with the default queue.reserve_after, and a third as many with another.
+func labSeeds(t *testing.T, n int) []uint64 {
+	seeds := exemptions.Seeds(t, *firstLab, n)
+	seeds = append(seeds, exemptions.Seeds(t, firstPatientSeed+*firstLab, (n+2)/3)...)
+	slices.Sort(seeds)
+	return slices.Compact(seeds)
+}
+
 func drawLabTenant(r *rand.Rand, name string) work.Tenant {
 	if r.IntN(2) == 0 {
 		return work.Tenant{Name: name}
@@ -88,7 +108,7 @@ func TestLabsDrawEverySetting(t *testing.T) {
 	}, " "))
 	r, drawn := rand.New(rand.NewPCG(1, 1)), map[string]bool{}
 	for range 200 {
-		p := drawLabPool(r, work.Pool{})
+		p := drawLabPool(r, work.Pool{ReserveAfter: drawReserveAfter(firstPatientSeed)})
 		settings := []any{p, p.Elastic, p.Booking, p.HighPriority, drawLabTenant(r, "a")}
 		for _, limit := range p.TimeLimits {
 			settings = append(settings, limit)

@@ -191,12 +191,13 @@ func PlayMembers(t *testing.T, installed work.Pool) {
 		labs = 10
 	}
 	checked, broken := map[string]int{}, map[string]int{}
-	for i := range uint64(labs) {
-		l := newLab(*firstLab+i, installed, func(*Engine) func() time.Duration { return nil })
-		exemptions.Judge(t, *firstLab+i, l.playMembers())
+	seeds := labSeeds(t, labs)
+	for _, seed := range seeds {
+		l := newLab(seed, installed, func(*Engine) func() time.Duration { return nil })
+		exemptions.Judge(t, seed, l.playMembers())
 		l.tally(checked, broken)
 	}
-	t.Logf("%d labs; checks: %v; labs that fail: %v", labs, checked, broken)
+	t.Logf("%d labs; checks: %v; labs that fail: %v", len(seeds), checked, broken)
 	if len(checked) < 3 && !testing.Short() {
 		t.Error("a property was never checked")
 	}

@@ -18,7 +18,7 @@ func installedPool(t *testing.T) work.Pool {
 		t.Fatal(err)
 	}
 	installed := example.WorkPools()[0]
-	installed.TTL = 0 // This is the installer's one change to a pool.
+	installed.TTL = 0 // The installer also sets ReserveAfter, which the labs draw.
 	return installed
 }
 

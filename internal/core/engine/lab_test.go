@@ -38,6 +38,7 @@ func newLab(seed uint64, installed work.Pool, report UsageReport) *lab {
 		broken:        map[string]error{},
 	}
 	l.gpuTime = report(l.e)
+	installed.ReserveAfter = drawReserveAfter(seed)
 	l.settings = drawLabPool(l.rng, installed)
 	l.setUp(l.settings, 1, pickOf(l.rng, 4, 8), work.Tenant{Name: "a"}, drawLabTenant(l.rng, "b"), drawLabTenant(l.rng, "c"), drawLabTenant(l.rng, "d"))
 	l.sampledAt = l.now
@@ -242,12 +243,13 @@ func PlayLabs(t *testing.T, installed work.Pool, report UsageReport) {
 		labs = 4
 	}
 	checked, broken := map[string]int{}, map[string]int{}
-	for i := range uint64(labs) {
-		l := newLab(*firstLab+i, installed, report)
-		exemptions.Judge(t, *firstLab+i, l.play())
+	seeds := labSeeds(t, labs)
+	for _, seed := range seeds {
+		l := newLab(seed, installed, report)
+		exemptions.Judge(t, seed, l.play())
 		l.tally(checked, broken)
 	}
-	t.Logf("%d labs; checks: %v; labs that fail: %v", labs, checked, broken)
+	t.Logf("%d labs; checks: %v; labs that fail: %v", len(seeds), checked, broken)
 	if len(checked) < 6 && !testing.Short() {
 		t.Error("a property was never checked")
 	}

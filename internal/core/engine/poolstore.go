@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -234,7 +235,9 @@ func (ps *poolStore) applyReservationSet(f ReservationSet) {
 		Since:          f.Since,
 		KeptMilli:      f.KeptMilli,
 		ReviewAt:       f.ReviewAt,
+		OpenUntil:      f.OpenUntil,
 	}
+	t.FirstSince = cmp.Or(t.FirstSince, r.Since)
 
 	for _, p := range ps.all { // Suspend overlapping reservations, for journal replay. A live pass has done so already.
 		for _, o := range p.Reservations {
@@ -276,7 +279,9 @@ func (ps *poolStore) unreserve(t *Task) {
 	} else {
 		ps.restartPass(t.pool)
 	}
-	if r.KeptMilli > 0 { // Otherwise a tenant could drain the pool again and again, for tasks that never run, and stay first.
+	// Without this charge, a tenant could drain the pool again and again, for tasks that never run, and stay first. An open
+	// reservation drains nothing.
+	if r.KeptMilli > 0 && r.OpenUntil == 0 {
 		t.pool.shares.ChargeKept(t.Tenant(), r.KeptMilli, r.CreatedAt, ps.now)
 	}
 	if !t.mayExpire() { // The reservation suspended its TTL, which now starts again.
@@ -406,6 +411,8 @@ func (ps *poolStore) restore(s snapshot) {
 	}
 	for _, p := range ps.all {
 		for _, r := range p.Reservations {
+			t := ps.tasks[r.Task]
+			t.FirstSince = cmp.Or(t.FirstSince, r.Since) // Formats up to 10 have only the reservation's.
 			ps.enforceReservation(r)
 			ps.deadlines.setReservationTimers(r)
 		}

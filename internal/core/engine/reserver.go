@@ -290,19 +290,21 @@ func (rs *reserver) set(t *Task, parts []work.Part, before work.TaskID) {
 	own := t.Reservation()
 	parts = rs.withCPUAndMemory(t, parts)
 	f := ReservationSet{Task: t.ID, Parts: parts, Before: before, Since: rs.now, KeptMilli: rs.keptMilli(t, parts)}
+	f.OpenUntil = rs.pools.openUntil(t)
 	parksEnd := rs.backfill.firstShortParkEnd(t, parts)
 	if own != nil {
 		sameResources := func(a, b work.Part) bool { return a.Host == b.Host && a.CPUMilli == b.CPUMilli && a.MemMiB == b.MemMiB }
 		f.Since = cmp.Or(own.Since, rs.now)
 		f.Renewed = slices.Equal(gpusOf(parts), gpusOf(own.Parts))
-		isUnchanged := f.Renewed && slices.EqualFunc(parts, own.Parts, sameResources) && f.KeptMilli == own.KeptMilli
+		isUnchanged := f.Renewed && slices.EqualFunc(parts, own.Parts, sameResources) && f.KeptMilli == own.KeptMilli &&
+			f.OpenUntil == own.OpenUntil
 		if isUnchanged && before == rs.nextAfter(own) && rs.now < own.reviewAt() && own.reviewAt() <= parksEnd {
 			rs.enforceReservation(own)
 			return
 		}
 	}
 
-	f.ReviewAt = min(rs.now.Add(maxReviewInterval), parksEnd)
+	f.ReviewAt = min(rs.now.Add(maxReviewInterval), parksEnd, cmp.Or(f.OpenUntil, never))
 	if at := rs.backfill.readyAt(t, parts, rs.backfill.expectedEnd); at < someday && len(gpusOf(parts)) > 0 {
 		f.At = at
 		f.ReviewAt = min(f.ReviewAt, max(at, rs.now.Add(reviewInterval)))

@@ -25,6 +25,7 @@ const (
 	riskIdleLimit   RiskKind = "idle limit"
 	riskIdleReclaim RiskKind = "idle reclaim"
 	riskBlocked     RiskKind = "blocked"
+	riskPassed      RiskKind = "passed"
 )
 
 type risk struct {
@@ -154,6 +155,8 @@ func (rf riskFinder) risksOf(t *Task) (out []risk) {
 	if t.IsQueued() {
 		why := rf.whyCannotStart(t)
 		add(why != "", riskBlocked, 0, "cannot start: "+why)
+		add(rf.estimator.mayBePassed(t), riskPassed, int64(t.pool.ReserveAfter),
+			"can be passed by later jobs for "+work.FormatDuration(t.pool.ReserveAfter)+" after becoming first (reserve_after)")
 	}
 	if t.Spec.Request.NeedsNoGPU() {
 		return out

@@ -58,6 +58,7 @@ func TestAdminChangeSaysWhomItHurts(t *testing.T) {
 		"max_run of another tenant":  {limit(work.TimeLimit{MaxRun: time.Hour, Tenants: []string{"ann"}}), 0, ""},
 		"max_idle":                   {limit(work.TimeLimit{MaxIdle: time.Hour}), 1, "9 tasks of ann, bob"},
 		"reserve_gpus":               {pool(func(p *work.Pool) { p.LatencyReserveGPUs = 1 }), 8, "task 8 of bob: it cannot start"},
+		"reserve_after":              {pool(func(p *work.Pool) { p.ReserveAfter = 6 * time.Hour }), 8, "can be passed by later jobs for 6h"},
 		"requeue_by_default":         {pool(func(p *work.Pool) { p.RequeueByDefault = true }), 8, "8 tasks of ann, bob"},
 		"preempt_lower_priority":     {pool(func(p *work.Pool) { p.PreemptLower = true }), 1, running + "be preempted for the same tenant's"},
 		"on_idle": {

@@ -96,8 +96,9 @@ func TestTenancyDrawsEveryOption(t *testing.T) {
 	}, " "))
 	n, drawn := newTenancy(1, nil), map[string]bool{}
 	for range 2000 {
-		s := n.greedySpec()
-		for _, x := range []any{s, s.Request, s.Elastic, drawPool(n.rng)} {
+		s, p := n.greedySpec(), drawPool(n.rng)
+		p.ReserveAfter = drawReserveAfter(firstPatientSeed)
+		for _, x := range []any{s, s.Request, s.Elastic, p} {
 			for field, value := range reflect.ValueOf(x).Fields() {
 				name := reflect.TypeOf(x).Name() + "." + field.Name
 				drawn[name] = drawn[name] || !value.IsZero()

@@ -80,7 +80,7 @@ func (ex *explainer) whyNoRoom(t *Task) cause {
 	}
 	if t.GathersGPUs() {
 		reason.Code = work.WaitOwnReservation
-		reason.Msg += "; GPUs are reserved for it as they become free" + ex.describeStart(t.Reservation())
+		reason.Msg += "; " + t.Reservation().Describe(ex.now) + ex.describeStart(t.Reservation())
 	}
 	if moves != "" {
 		reason.Msg = fmt.Sprintf("needs %s; %s", r, moves)

@@ -41,6 +41,7 @@ type Pool struct {
 	MinRuntime             time.Duration `json:"min_runtime,omitempty"`      // how long a new task is protected from preemption by quota
 	CrossTenantTimeSlicing bool          `json:"trust,omitempty"`            // different tenants may time-slice one GPU
 	PreemptPerHour         int           `json:"preempt_per_hour,omitempty"` // limit on preemptions in any hour; 0 means unlimited
+	ReserveAfter           time.Duration `json:"reserve_after,omitempty"`    // how long a task is first before GPUs stand empty for it
 
 	PreemptLower     bool    `json:"preempt_lower,omitempty"`      // a task may preempt its own tenant's work of lower priority
 	RequeueByDefault bool    `json:"requeue_by_default,omitempty"` // a task whose user did not say counts as having agreed to be requeued

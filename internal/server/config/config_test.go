@@ -125,6 +125,8 @@ func TestRefused(t *testing.T) {
 		{"pool mode", "pools:\n  - name: a\n    mode: magic\n", "static, shadow or dynamic"},
 		{"pool name", "pools:\n  - name: a b\n", "one word"},
 		{"weight", "queue:\n  priority_weight: 2\n", "expected 0 to 1"},
+		{"negative reserve_after", "queue:\n  reserve_after: -1h\n", "queue.reserve_after: expected a duration"},
+		{"unreadable reserve_after", "queue:\n  reserve_after: soon\n", "queue.reserve_after: expected a duration"},
 		{"weight NaN", "queue:\n  priority_weight: .nan\n", "queue.priority_weight: expected a number"},
 		{"borrow from itself", "pools:\n  - name: a\n    borrow_from: [a]\n", "cannot borrow from itself"},
 		{"borrow from an unknown pool", "pools:\n  - name: a\n    borrow_from: [b]\n", "pool \"b\" is not among"},

@@ -38,6 +38,7 @@ func (c Config) workPool(p Pool) work.Pool {
 		RequeueByDefault:       p.RequeueByDefault,
 		LendGPUs:               p.LendGPUs,
 		MinRuntime:             time.Duration(q.MinRuntime),
+		ReserveAfter:           time.Duration(q.ReserveAfter),
 		PreemptPerHour:         q.PreemptionsPerHour,
 		PreemptLower:           *cmp.Or(p.PreemptLower, &q.PreemptLower),
 		HostShare:              float64(c.Allocation.HostShare),

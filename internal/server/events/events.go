@@ -105,6 +105,9 @@ func describeReservation(f engine.ReservationSet) string {
 	if !slices.ContainsFunc(f.Parts, func(p work.Part) bool { return len(p.Slices) > 0 }) {
 		return "another task has a right to its reserved GPUs; it is next after that task"
 	}
+	if f.OpenUntil != 0 {
+		return "it is first; " + formatParts(f.Parts) + " will be kept for it from " + formatMinute(f.OpenUntil)
+	}
 	text := formatParts(f.Parts) + " reserved for it"
 	if f.Renewed {
 		text = formatParts(f.Parts) + " still reserved for it"

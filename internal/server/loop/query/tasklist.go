@@ -100,7 +100,7 @@ func (st *State) taskList(scope Scope, tasks []*engine.Task, isFirstPage bool) [
 			if why := st.WhyBlocked(t); why.Code != "" {
 				out[i].Reason = reasonToAPI(why)
 			} else if t.GathersGPUs() {
-				out[i].Reason = apitype.Reason{Code: string(work.WaitOwnReservation), Message: "GPUs are reserved for it as they become free"}
+				out[i].Reason = apitype.Reason{Code: string(work.WaitOwnReservation), Message: t.Reservation().Describe(st.Now())}
 			} else if t.Reason.Msg == "" {
 				out[i].Reason = apitype.Reason{Code: string(work.WaitTurn), Message: "queued; show the task to see why"}
 			}

@@ -1,0 +1,51 @@
+package engine
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/gpupool/gpupool/internal/core/work"
+)
+
+// With work.Pool.ReserveAfter, the first task's reservation is "open" at first: any batch job that fits may backfill it.
+// The reservation exists all the same. It keeps the task first, and it keeps out notebooks, servers and bookings, because
+// the task would lose its reservation behind one of those.
+
+// openUntil is when GPUs begin to be kept for a task that is first now. It is 0 if they are kept at once.
+func (ps *poolStore) openUntil(t *Task) work.Time {
+	at := cmp.Or(t.FirstSince, ps.now).Add(t.pool.ReserveAfter)
+	wasInterrupted := t.DrainedAttempts > 0 || t.InterruptedAttempts > 0
+	if at <= ps.now || wasInterrupted || t.IsModelWorker() || t.hasRestrictedPriority() || ps.withinGuarantee(t) {
+		return 0
+	}
+	return at
+}
+
+// IsOpen reports whether any batch job may still use the reservation's GPUs.
+func (r *Reservation) IsOpen(now work.Time) bool { return now < r.OpenUntil }
+
+// passesOpen reports whether a task may use a window's GPUs merely because they are not kept yet.
+func (bf *backfill) passesOpen(t *Task, w window) bool {
+	return bf.now < w.openUntil && t != w.first && bf.runsToCompletion(t)
+}
+
+// mayBePassed reports whether jobs that are submitted later can delay a queued task, although it is first by then. A
+// task for one GPU takes the next one, unless smaller tasks keep refilling it.
+func (es *estimator) mayBePassed(t *Task) bool {
+	return es.pools.openUntil(t) != 0 && (es.wholeMilli(t) > 1000 || t.GathersGPUs())
+}
+
+// liftOpenReservations shows a pool's GPUs as a plain job sees them, until reinstate is called.
+func (en *env) liftOpenReservations(p *pool) (reinstate func()) {
+	open := slices.DeleteFunc(slices.Clone(p.Reservations), func(r *Reservation) bool { return !r.inForce || !r.IsOpen(en.now) })
+	en.suspendReservations(open)
+	return func() { en.reinstateReservations(p, open) }
+}
+
+// Describe says what a reservation does for its own task.
+func (r *Reservation) Describe(now work.Time) string {
+	if r.IsOpen(now) {
+		return "GPUs are kept for it from " + r.OpenUntil.Text()
+	}
+	return "GPUs are reserved for it as they become free"
+}

@@ -1,0 +1,140 @@
+package engine
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/gpupool/gpupool/internal/core/gpu"
+	"github.com/gpupool/gpupool/internal/core/work"
+)
+
+// newPatientLab keeps GPUs after six hours. Ann holds one of the four GPUs for ten hours, with a time limit.
+func newPatientLab(t *testing.T) membersLab {
+	l := newMembersLab(t, 1)
+	p := l.e.pools.all[0].Pool
+	p.ReserveAfter = 6 * time.Hour
+	l.step(SetPools{[]work.Pool{p}})
+	l.start("ann", 1, 10*time.Hour+time.Minute)
+	return l
+}
+
+func (l membersLab) explanation(t *Task) Explanation {
+	x, err := l.e.Explain(t.ID)
+	if err != nil {
+		l.t.Fatal(err)
+	}
+	return x
+}
+
+// passes reports whether Eve's task for one GPU starts at once. It then removes that task.
+func (l membersLab) passes(s work.Spec) bool {
+	s.Tenant, s.Request = "eve", work.Request{GPUs: 1}
+	t := l.run(s, 10*time.Hour)
+	defer l.step(Cancel{Task: t.ID})
+	return t.IsRunning()
+}
+
+func TestGPUsAreKeptOnlyAfterTheDelay(t *testing.T) {
+	l := newPatientLab(t)
+	keptFrom := l.now.Add(6 * time.Hour)
+	wide := l.start("bob", 4, 0)
+	x := l.explanation(wide)
+	if !strings.Contains(x.Reason.Msg, "kept for it from "+keptFrom.Text()) || x.Start.AtLatest != 0 {
+		t.Errorf("before the delay ends: %s; %+v", x.Reason.Msg, x.Start)
+	}
+	if state, _ := l.e.GPUStates().Of(3); state != GPUFree || l.e.NextGPU("p", "eve").Available != 3 {
+		t.Errorf("an empty GPU is %s, and %d are available", state, l.e.NextGPU("p", "eve").Available)
+	}
+	if !l.passes(work.Spec{}) || l.passes(work.Spec{Class: work.Interactive}) || l.passes(work.Spec{Class: work.Inference}) {
+		t.Error("want a job to pass, but neither a notebook nor a server")
+	}
+	l.refuses(l.booking("eve", 1, 0), "it could begin at")
+
+	// The time runs on while the task is held, and across a restart.
+	l.step(Hold{Task: wide.ID, On: true})
+	l.pass(keptFrom.Add(-time.Minute))
+	snapshot, err := l.e.Snapshot()
+	if err != nil {
+		t.Fatal(err)
+	}
+	restarted, err := Restore(testConfig(), snapshot)
+	if err != nil {
+		t.Fatal(err)
+	}
+	restarted.Step(l.now, Hold{Task: wide.ID})
+	if r := restarted.Task(wide.ID).Reservation(); r == nil || r.OpenUntil != keptFrom {
+		t.Errorf("after a restart: %+v", r)
+	}
+	l.step(Hold{Task: wide.ID})
+	if !l.passes(work.Spec{}) {
+		t.Error("no job passes in the last minute")
+	}
+
+	l.pass(keptFrom.Add(time.Second))
+	if state, _ := l.e.GPUStates().Of(3); state != GPUKept || l.explanation(wide).Start.AtLatest == 0 || l.passes(work.Spec{}) {
+		t.Errorf("after the delay, an empty GPU is %s: %+v", state, l.explanation(wide))
+	}
+}
+
+func TestFirstTaskStartsWheneverItFits(t *testing.T) {
+	l := newPatientLab(t)
+	l.pass(l.now.Add(8 * time.Hour))
+	wide := l.start("bob", 4, 0)
+	s := work.Spec{Tenant: "eve", Request: work.Request{GPUs: 3}}
+	s.Requeue = new(true)
+	agreed := l.run(s, 3*time.Hour)
+	l.pass(l.now.Add(time.Minute))
+	later := l.start("eve", 4, 0)
+	l.pass(l.now.Add(3 * time.Hour))
+	if !wide.IsRunning() || !later.IsQueued() || agreed.State != work.Succeeded || agreed.PreemptionCount > 0 {
+		t.Errorf("the first task is %s, a later one %s, and the one that passed %s", wide.State, later.State, agreed.State)
+	}
+}
+
+// Three GPUs are empty when the jobs of two equal tenants become eligible together.
+func TestOpenGPUsAreSharedByRank(t *testing.T) {
+	l := newPatientLab(t)
+	l.start("bob", 4, 0)
+	begin := l.now.Add(time.Minute)
+	for _, tenant := range []string{"eve", "eve", "eve", "lim", "lim"} {
+		s := work.Spec{Tenant: tenant, Request: work.Request{GPUs: 1}}
+		s.Begin = begin
+		l.run(s, time.Hour)
+	}
+	l.pass(begin.Add(time.Second))
+	if eve, lim := l.e.Usage("eve").Milli, l.e.Usage("lim").Milli; eve != 2000 || lim != 1000 {
+		t.Errorf("they hold %d and %d, want the GPUs in turn", eve, lim)
+	}
+}
+
+func TestWhoNeverWaitsForReserveAfter(t *testing.T) {
+	for name, submit := range map[string]func(membersLab){
+		"a guarantee": func(l membersLab) {
+			l.step(SetTenant{work.Tenant{Name: "bob", GuaranteeGPUs: 4}})
+			l.start("bob", 4, 0)
+		},
+		"an admin's priority": func(l membersLab) {
+			l.step(ChangeSpec{Task: l.start("bob", 4, 0).ID, Priority: new(work.High), Operator: true})
+		},
+		"a model worker": func(l membersLab) {
+			l.step(SetTenant{work.Tenant{Name: work.ModelsTenant}})
+			worker := work.Elastic{Labels: map[string]string{work.WorkerLabel: "1"}}
+			l.run(work.Spec{Tenant: work.ModelsTenant, Class: work.Inference, Request: work.Request{GPUs: 4}, Elastic: worker}, time.Hour)
+		},
+		"a drained job": func(l membersLab) {
+			l.start("bob", 3, 0)
+			l.judge(gpu.VerdictDrain, 3)
+			l.pass(l.now.Add(time.Minute))
+		},
+	} {
+		l := newPatientLab(t)
+		p := l.e.pools.all[0].Pool
+		p.MinRuntime = time.Hour
+		l.step(SetPools{[]work.Pool{p}})
+		submit(l)
+		if first := l.e.First("p"); first == nil || first.Reservation() == nil || l.passes(work.Spec{}) {
+			t.Errorf("%s is passed, or is not first: %+v", name, first)
+		}
+	}
+}
