@@ -20,7 +20,7 @@ func TestLabsLoseNoWork(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, r := range results {
-		if r.Restarts > 0 || r.First == 0 || r.Policy == policyGpupool && r.UrgentDelayed > 0 || !strings.Contains(page.String(), r.Policy) {
+		if r.Restarts > 0 || r.First == 0 || strings.HasPrefix(r.Policy, policyGpupool) && r.UrgentDelayed > 0 || !strings.Contains(page.String(), r.Policy) {
 			t.Errorf("got %+v, want first tasks, no restart, and no delay of an admin's priority", r)
 		}
 	}
