@@ -132,6 +132,11 @@ func TestModelsDoNotKeepSwappingBesideAnIdleGPU(t *testing.T) {
 			}
 			return log
 		}
+		serve(4)
+		unittest.Equal(t, "it asks in the first minutes of use", w.s.classes[0].desired.Spare > 0, false)
+		w.s.models["b"].wasChanged = true
+		unittest.Equal(t, "those count after a rollout", w.s.keepsSwapping(w.s.engine(1, "a")), swaps)
+		w.s.models["b"].wasChanged = false
 		serve(6)
 		unittest.Equal(t, "it asks for a free GPU with "+size, w.s.classes[0].desired.Spare > 0, swaps)
 		w.play(t, "worker 2")
