@@ -75,8 +75,11 @@ func (sl slot) contended() bool {
 // wakes on one GPU must not overlap: vLLM asserts that free memory has grown during its sleep. A reload
 // takes too long to wait for, so the worker keeps its allocations apart from sleeps.
 func (sl slot) transferring(to phase.State) bool {
-	return !sl.worker.Fake &&
-		slices.ContainsFunc(sl.occupants(), func(e *engine) bool { return e.Started() && e.Desired() == to && e.State() != to && !e.readsDisk() })
+	return slices.ContainsFunc(sl.occupants(), func(e *engine) bool { return e.movesWeights(to) })
+}
+
+func (e *engine) movesWeights(to phase.State) bool {
+	return !e.worker.Fake && e.Started() && e.Desired() == to && e.State() != to && !e.readsDisk()
 }
 
 // capacity is the memory of each of the worker's GPUs. If that is unknown, it is 1. An awake engine takes that whole

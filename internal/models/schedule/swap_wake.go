@@ -257,6 +257,16 @@ func (s *Scheduler) wakeupFor(d waitingModel, e *engine, isNew bool) *wakeup {
 	return p
 }
 
+// interruptsSwap reports whether the victims' sleeps would come between a more urgent model's sleep and its wake. That wake
+// would have to wait for them too. A sleep that outlasts latePenalty may hang, so nobody yields to it any longer.
+func (s *clock) interruptsSwap(p *wakeup) bool {
+	isAwaited := func(e *engine) bool {
+		return e.movesWeights(phase.Asleep) && !s.dueOrSetTimer(e.Since().Add(latePenalty))
+	}
+	wouldSleep := func(v victim) bool { return v.Started() && !v.mustStop } // A stop or a suspension holds up no wake.
+	return slices.ContainsFunc(p.victims, wouldSleep) && p.engine.contended() && slices.ContainsFunc(p.engine.occupants(), isAwaited)
+}
+
 // execute reserves a wakeup's memory and issues the commands that are due. It reports whether the
 // engine was told to be awake.
 func (s *Scheduler) execute(d waitingModel, p *wakeup) bool {
@@ -268,7 +278,7 @@ func (s *Scheduler) execute(d waitingModel, p *wakeup) bool {
 	e.neededByWaitingModel = true // Later waiting models in this cycle must leave this engine alone.
 
 	// Displace the victims if the time has come. Until then, a victim that has reached drainAt takes no new requests.
-	canDisplaceNow := !p.awaitsEvent && !p.clashesWithStart() && s.dueOrSetTimer(p.startAt)
+	canDisplaceNow := !p.awaitsEvent && !p.clashesWithStart() && s.dueOrSetTimer(p.startAt) && !s.interruptsSwap(p)
 	for _, v := range p.victims {
 		v.neededByWaitingModel = true
 		for _, gpu := range v.devices() {

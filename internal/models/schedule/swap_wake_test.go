@@ -62,3 +62,31 @@ func TestLateStreamGoesFirstWhileAStallCanBeAvoided(t *testing.T) {
 	d := waitingModel{model: w.s.models["a"], pausedEngine: w.s.engine(1, "a"), due: w.now.Add(-5 * time.Second)}
 	unittest.Equal(t, "rank", w.s.rank(d), w.now.Add(2*time.Second))
 }
+
+// twoSwaps has two idle models awake on a GPU, and two asleep that each need the memory of one.
+func twoSwaps(t *testing.T) *world {
+	t.Helper()
+	return playing(t, "a sleeps; b sleeps; c sleeps; d sleeps",
+		"worker 1; ask c 1 then=15s; ask d 2 then=15s; over 1 2; ask a 3 then=15s; ask b 4 then=15s; over 3 4 then=1s")
+}
+
+func TestSecondSwapWaitsForTheFirst(t *testing.T) {
+	w := twoSwaps(t)
+	log := w.play(t, "ask c 5 then=500ms; ask d 6 then=1500ms")
+	unittest.Contains(t, "after one sleep and one wake", log, "send 5")
+	unittest.Contains(t, "after two more", w.play(t, "wait for=2s"), "send 6")
+}
+
+// No engine wakes until the hung one has ended. By then the second victim must be asleep, so that both wakes can begin.
+func TestHungSleepDoesNotHoldUpOtherSleeps(t *testing.T) {
+	w := twoSwaps(t)
+	w.play(t, "ask c 5; hang")
+	hung, other := "a", "b"
+	if w.s.engine(1, hung).Settled() {
+		hung, other = other, hung
+	}
+	unittest.Contains(t, "log", w.play(t, "ask d 6 then=10s"), "sleep "+other)
+	log := w.play(t, "wait for=110s; fail 1 "+hung+" then=1s")
+	unittest.Contains(t, "one wake later", log, "send 5")
+	unittest.Contains(t, "one wake later", log, "send 6")
+}
