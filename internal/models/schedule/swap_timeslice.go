@@ -20,6 +20,9 @@ import (
 // time slice begins when the engine wakes (e.Since()).
 func (e *engine) timeSliceEnd(now work.Time, waiting waitingModel, switchTime time.Duration) work.Time {
 	slice := max(shortSlice, 3*(switchTime-time.Second)) // Slow switches would otherwise saturate the PCIe link.
+	if waiting.model.hasReadyEngine() && waiting.canBeOnTime(now.Add(switchTime)) {
+		slice = shortSlice // An early pause saves a request, whereas that slice may exceed the TTFT limit.
+	}
 	if awake, _ := e.countEngines(); awake <= 1 || !e.CanSleepMidRequest {
 		slice = switchTime * 3 / 2 // The GPU idles during a switch, so shorter slices would be mostly switching.
 		// Allow less than prefillTimeSlice only if the waiting model needs a first token and no request of this engine does.
@@ -114,6 +117,13 @@ func (v *victim) schedulePause(now work.Time, waiting waitingModel, switchTime, 
 	// Even the pause for the SLO waits until the buffers cover the shortest pause, but not beyond forcedPauseAt.
 	lastPauseForSLO = max(lastPauseForSLO, min(e.nextBufferCheckAt(now, shortestPause), forcedPauseAt))
 	v.availableAt = max(now, v.timeSliceEndsAt, min(harmlessPauseAt, lastPauseForSLO))
+
+	// A pause costs a second switch, which is wasted if the waiting model is late all the same. But a late answer is
+	// better than none, so the pause is not put off if that model has a wait limit of its own.
+	canWaitLonger := waiting.pausedEngine == nil && len(waiting.model.queue) > 0 && waiting.model.QueueTimeout <= 0
+	if canWaitLonger && delay <= waiting.model.TTFT && !waiting.canBeOnTime(v.availableAt.Add(delay)) {
+		v.availableAt = max(v.availableAt, min(harmlessPauseAt, forcedPauseAt))
+	}
 }
 
 // countEngines returns how many of the slot's engines are awake, and how many are paused. A slot is the range of GPUs
