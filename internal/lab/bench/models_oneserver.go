@@ -92,6 +92,9 @@ func (o *ModelsOptions) oneServerRunners() (all []modelsRunner) {
 		{name: "one-server-conversations", load: uniform(oneServerModels, (*serving.Traffic).Conversations)},
 		{name: "one-server-slow-even", load: uniform(oneServerModels), switchTime: cost.MeasuredSwitch, copyOnce: true, targetGPUsForGoodput: 7},
 		{name: "one-server-stock-slow-even", load: uniform(oneServerModels), switchTime: cost.MeasuredSwitch},
+		{name: "one-server-limited-8s", load: uniform(oneServerModels), switchTime: 8 * time.Second},
+		{name: "one-server-limited-480", load: uniform(oneServerModels), hostMiB: 480 << 10},
+		{name: "one-server-limited-240", load: uniform(oneServerModels), hostMiB: 240 << 10},
 		{name: "one-server-slow-market", load: marketplace(oneServerModels), switchTime: cost.MeasuredSwitch},
 	} {
 		all = append(all, modelsRunner{s.name, func() ([]ModelsScenario, []string, error) {
@@ -107,6 +110,7 @@ const oneServerNote = "one-server: 40 models (24 of 7B, 8 of 9B, 4 of 13B, " +
 	"0.037 requests/s for each model for 3 h, starting with no engine. Good requests count after the first 30 minutes. " +
 	"Contexts are of 4k and 32k tokens. The newer models are of 8-14B, with 40k to 128k tokens or with 32k. " +
 	"A sleep or a wake takes 0.05 s + 0.0225 s/GiB; in the slow scenarios the two take 4.4 s for 17 GiB. FP8 makes tokens 33 % faster. " +
+	"The limited scenarios have swaps of 8 s, or 480 or 240 GiB. " +
 	"In one-server-even and one-server-slow-even, a repeated sleep copies only what has changed, as with vLLM 0.36 or later. " +
 	"Adapters are of rank 32 on three bases, and cost 2 ms a token, 25 % of prefill and 0.5 s a load. " +
 	"Each row is the seed that needs the most GPUs"

@@ -150,7 +150,7 @@ func (b *Baselines) onFewestGPUs(t *Traffic, allowSwap bool) Score {
 }
 
 // SplitByHand gives the busy models dedicated replicas, and swaps the others by LRU. It tries two meanings of busy, and
-// the others together or apart by their width. It returns the split with the fewest GPUs.
+// the others together or apart by their width, and some of them in a packedLayout. It returns the split with the fewest GPUs.
 func (b *Baselines) SplitByHand() Score {
 	const neverIdleLoad = 1 // requests in flight
 	loads := b.traffic.meanInFlight()
@@ -194,7 +194,7 @@ func (b *Baselines) split(groups []int) Score {
 	gpus := parts[0].PeakGPUs
 	for _, t := range b.traffic.partition(1+slices.Max(groups), func(base int) int { return groups[base] })[1:] {
 		if len(t.Requests) > 0 {
-			parts = append(parts, b.onFewestGPUs(t, true /* allowSwap */))
+			parts = append(parts, b.packTighter(t, b.onFewestGPUs(t, true /* allowSwap */)))
 			gpus += parts[len(parts)-1].PeakGPUs
 		}
 	}

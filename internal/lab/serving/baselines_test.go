@@ -143,3 +143,18 @@ func TestFastLoaderCostsStaticPackingNothing(t *testing.T) {
 	}
 	unittest.Equal(t, "static packing with a fast loader", packed(8<<10), packed(0))
 }
+
+// RAM holds the copies of half the models, and the disk is too slow for the others.
+func TestPackedLayoutNeedsNoCopiesOfAwakeModels(t *testing.T) {
+	t.Parallel()
+	traffic, c, err := h100(8, 150, Group{12, "8b", "conv", 0.02, 1}).Generate(1, 30*time.Minute)
+	if err != nil {
+		t.Fatal(err)
+	}
+	c.ReloadPerGiB = 2 * time.Second
+	b := NewBaselines(traffic, c, Objectives{TTFT: teamObjectives.TTFT, ITL: teamObjectives.ITL})
+	swapping, split := b.onFewestGPUs(b.traffic, true /* allowSwap */), b.SplitByHand()
+	unittest.Equal(t, "GPUs if any engine may sleep, and in the split", []int{swapping.PeakGPUs, split.PeakGPUs}, []int{4, 3})
+	unittest.Equal(t, "it serves all requests", []any{b.objectives.servedBy(split), split.Requests}, []any{true, len(traffic.Requests)})
+	unittest.Equal(t, "a pin in gpupool's own run", traffic.Models[0].Pinned, false)
+}

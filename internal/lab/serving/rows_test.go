@@ -24,9 +24,10 @@ func (r row) objectives() Objectives {
 // takesHours reports whether the row has so many requests that only make check-scoreboard runs it.
 func (r row) takesHours() bool { return r.Name == "autoscaled-steady" || r.Name == "autoscaled-trace" }
 
-// variesMemory reports whether the row repeats another's load with other contexts or RAM. CI has no time for those.
+// variesMemory reports whether the row repeats another's load with other contexts, RAM or swaps. CI has no time for those.
 func (r row) variesMemory() bool {
-	return strings.HasPrefix(r.Name, "one-server-newer") || strings.HasPrefix(r.Name, "cluster-128")
+	return strings.HasPrefix(r.Name, "one-server-newer") || strings.HasPrefix(r.Name, "one-server-limited") ||
+		strings.HasPrefix(r.Name, "cluster-128")
 }
 
 // smallTrace stands for the longest rows in CI. It is two hours of the trace, with a quarter of the models.
@@ -63,7 +64,7 @@ func afterQuietHours(t *Traffic) *Traffic {
 	return t
 }
 
-// allRows returns every published scenario. Those of one server run on the GPUs that "lab bench models" finds for them.
+// allRows returns every published scenario. Those of one server run on GPUs that suffice for all their seeds.
 func allRows() []row {
 	const length, tight = 3 * time.Hour, 3 * time.Second
 	even := func(c ClusterConfig) generator { return evenLoad(40, length, c) }
@@ -75,6 +76,9 @@ func allRows() []row {
 	}
 	server := func(name string, gpus int, ttft time.Duration, g generator) row {
 		return row{Scenario{"one-server-" + name, GoodputGoal, gpus, TeamWarmUp, g}, ttft, []uint64{1, 2, 3, 4, 5}}
+	}
+	limited := func(name string, gpus int, c ClusterConfig) row {
+		return row{server("limited-"+name, gpus, 0, even(c)).Scenario, 0, []uint64{1}}
 	}
 	stock := ClusterConfig{HostMiB: 950 << 10}
 	once, pods, slow := stock, stock, stock
@@ -96,7 +100,10 @@ func allRows() []row {
 		server("100-market", 8, 0, market(100, ClusterConfig{HostMiB: 3 << 20})),
 		server("conversations", 6, 0, even(stock).with((*Traffic).Conversations)),
 		server("slow-even", 7, 0, even(slowOnce)),
-		server("stock-slow-even", 10, 0, even(slow)),
+		server("stock-slow-even", 9, 0, even(slow)),
+		limited("8s", 13, ClusterConfig{HostMiB: stock.HostMiB, Switch: 8 * time.Second}),
+		limited("480", 10, ClusterConfig{HostMiB: 480 << 10}),
+		limited("240", 13, ClusterConfig{HostMiB: 240 << 10}),
 		server("slow-market", 5, 0, market(40, slow)),
 		{Scenario{"drawn-9191", GoodputGoal, 6, TeamWarmUp, func(seed uint64) (*Traffic, ClusterConfig, error) {
 			d, _ := drawServable(seed)

@@ -138,7 +138,8 @@ func TestBaselines(t *testing.T) {
 	isQuick := func(r row) bool { return !r.takesHours() && !r.variesMemory() && !strings.Contains(r.Name, "cluster") }
 	rows := allRows()
 	for i, r := range rows {
-		if !r.HasAllBaselines() { // Their worst seed could only flatter gpupool, and each is a search.
+		// Where both sides are given the fewest GPUs, both must pass the same seeds. Elsewhere one saves many searches.
+		if !r.HasAllBaselines() && !strings.HasPrefix(r.Name, "one-server") {
 			rows[i].seeds = r.seeds[:1]
 		}
 	}
