@@ -13,9 +13,17 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
+// While a user is attached to a task, watchNotices polls it and prints a line for each new topic:
+//
+//	the task is                   topic                 the line
+//	running or parked             its limit's warning   that warning
+//	parked, and its wake waits    the reason's code     what it waits for, and later that it has resumed
+//	queued after it had run       "requeued"            why it was stopped
+//	in any other state            ""                    none
+
 // taskNotice is what the user who is attached to a task should be told now.
 type taskNotice struct {
-	state string
+	state string // the task's, as the API names it; "" if the query did not return the task
 	topic string // a notice is printed once, until its topic changes; "" if there is none
 	text  string
 }
@@ -53,17 +61,17 @@ func interruptionOf(ctx context.Context, api *client.Client, id uint64) (taskNot
 // goes to the task's terminal, where it does nothing while the task is parked.
 func watchNotices(ctx context.Context, api *client.Client, id uint64, w io.Writer, onTerminal bool) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
-	wasActive := true
+	mayBeRequeued := true // It has not been seen in the queue since it last ran.
 	poll := func() (taskNotice, error) {
 		n, err := noticeOf(ctx, api, id)
-		if err == nil && n.state == "" && wasActive { // The costlier query runs once for each stay in the queue.
+		if err == nil && n.state == "" && mayBeRequeued { // The costlier query runs once for each stay in the queue.
 			n, err = interruptionOf(ctx, api, id)
 		}
 		if onTerminal && wakeMustWait(n.topic) {
 			n.text += "; Ctrl-p Ctrl-q detaches"
 		}
 		if n.state != "" {
-			wasActive = n.state != "queued"
+			mayBeRequeued = n.state != "queued"
 		}
 		return n, err
 	}
@@ -79,27 +87,27 @@ func watchNotices(ctx context.Context, api *client.Client, id uint64, w io.Write
 // minutes, so the polls can thin out as a task stays in one state.
 func printNotices(ctx context.Context, w io.Writer, id uint64, poll func() (taskNotice, error)) {
 	var last taskNotice
-	awaitsWake := false
-	for changedAt := time.Now(); ; {
+	owesResumeLine := false
+	for stateSince := time.Now(); ; {
 		select {
 		case <-ctx.Done():
 			return
-		case <-time.After(min(max(time.Since(changedAt)/8, time.Second), 15*time.Second)):
+		case <-time.After(min(max(time.Since(stateSince)/8, time.Second), 15*time.Second)):
 		}
 		n, err := poll()
 		if err != nil { // The stream of output reports an outage.
 			continue
 		}
 		if n.state != last.state {
-			changedAt = time.Now()
+			stateSince = time.Now()
 		}
 		if n.topic != "" && n.topic != last.topic {
 			fmt.Fprintf(w, "gpupool: task %d: %s\n", id, format.Printable(format.LocalTimes(n.text)))
 		}
 		if n.state == "parked" && n.topic != "" {
-			awaitsWake = true
-		} else if awaitsWake && n.state == "running" { // A shell prints no new prompt when it resumes.
-			awaitsWake = false
+			owesResumeLine = true
+		} else if owesResumeLine && n.state == "running" { // A shell prints no new prompt when it resumes.
+			owesResumeLine = false
 			fmt.Fprintf(w, "gpupool: task %d has resumed\n", id)
 		}
 		last = n

@@ -11,6 +11,18 @@ import (
 // A parked task has a claim on the GPUs that it freed: only tasks that will give them back may use them. The claim can
 // end (claimreview.go). Any job may then have those GPUs, and they stop counting against the tenant's quota. The task
 // keeps its state and its host memory. When it wakes, it is first for its GPUs, but waits for the jobs on them.
+//
+// Two facts give a parked task's state: whether its claim has ended, and whether it has been woken.
+//
+//	claim  woken  its GPUs go to                      it may preempt there     counts against its quota
+//	held   no     tasks that will give them back      -                        yes
+//	held   yes    the same, until it has resumed      those tasks              yes
+//	ended  no     any task                            -                        no
+//	ended  yes    it, as they come free (mayWakeSoon) consenting jobs, models  no, but its limit is kept for it
+//
+// A claim ends at claimEnd, and is not regained before the task has resumed. In the last state, a tenant's wakes pass
+// each queued task only once (mustNotPass). In any state, a reservation or a guarantee can override the claim
+// (overridesClaim). keepsGPUsFrom gives the third column, and mayReclaimFrom the fourth.
 
 // ParkedClaim is the state of a parked lease's claim.
 type ParkedClaim struct {
@@ -61,6 +73,7 @@ func (ls *leaseStore) applyClaimChanged(f ClaimChanged) {
 // hasLostClaim reports whether a task is parked, and its claim has ended.
 func (t *Task) hasLostClaim() bool { return t.lease != nil && t.lease.Claim.Ended }
 
+// isPreempting reports whether other tasks are leaving their GPUs for t.
 func (t *Task) isPreempting() bool { return t.Reservation() != nil && t.Reservation().preempts() }
 
 // wantsItsGPUs reports whether a parked task has its claim, or is waking.
@@ -108,11 +121,11 @@ func (pl *placer) mayWakeSoon(t *Task) bool {
 
 // originalGPUsComeFree reports whether all that keeps a parked task off its GPUs is expected to leave them.
 func (pl *placer) originalGPUsComeFree(t *Task) bool {
-	stays := func(l *Lease) bool { return !t.mayReclaimFrom(l) && pl.now >= pl.endlessFrom(l) }
-	goesFirst := func(other *Task) bool { return t.hasLostClaim() && !other.hasLostClaim() }
+	mayNeverLeave := func(l *Lease) bool { return !t.mayReclaimFrom(l) && pl.now >= pl.endlessFrom(l) }
+	hasStrongerClaim := func(other *Task) bool { return t.hasLostClaim() && !other.hasLostClaim() }
 	return !anyGPU(t.lease.Parts[0].originalParts(), func(g int) bool {
-		return !pl.inService(pl.gpuAt(g)) || slices.ContainsFunc(pl.leasesOnGPU(g), stays) ||
-			slices.ContainsFunc(pl.leases.parkedTasksByGPU[g], goesFirst)
+		return !pl.inService(pl.gpuAt(g)) || slices.ContainsFunc(pl.leasesOnGPU(g), mayNeverLeave) ||
+			slices.ContainsFunc(pl.leases.parkedTasksByGPU[g], hasStrongerClaim)
 	})
 }
 

@@ -91,7 +91,7 @@ func (l *lab) parkAndExtend(t *Task) {
 }
 
 // keptFor lists the empty GPUs whose claim matches.
-func (l *lab) keptFor(matches func(*Claim) bool) (gpus []int) {
+func (l *lab) keptFor(matches func(*KeptFor) bool) (gpus []int) {
 	states := l.e.GPUStates()
 	for g := range l.e.GPUs() {
 		if state, claim := states.Of(g); state == GPUKept && matches(claim) {
@@ -104,7 +104,7 @@ func (l *lab) keptFor(matches func(*Claim) bool) (gpus []int) {
 // checkLimits adds the GPUs that each booking keeps empty to those that its tenant may still hold when it begins.
 func (l *lab) checkLimits() {
 	for _, b := range l.e.Bookings() {
-		kept := len(l.keptFor(func(c *Claim) bool { return c.BookedBy == b.Tenant && c.Until == b.To }))
+		kept := len(l.keptFor(func(c *KeptFor) bool { return c.BookedBy == b.Tenant && c.Until == b.To }))
 		limit := l.e.quota.Tenant(b.Tenant).LimitGPUs
 		if kept == 0 || limit == 0 {
 			continue
@@ -121,7 +121,7 @@ func (l *lab) checkLimits() {
 // watchFirstTask lets a member act, and checks what became of the GPUs that were kept for a colleague's task.
 func (l *lab) watchFirstTask(tenant string) {
 	var first *Task
-	kept := l.keptFor(func(c *Claim) bool {
+	kept := l.keptFor(func(c *KeptFor) bool {
 		if first == nil && c.Task != nil && c.Task.IsQueued() && c.Task.Tenant() != tenant {
 			first = c.Task
 		}

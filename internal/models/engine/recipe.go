@@ -8,6 +8,15 @@ import (
 	"github.com/gpupool/gpupool/internal/models/modelfile"
 )
 
+// A "guess" is an option whose value gpupool chose, and without which the engine can start, such as a tool parser. It is
+// handled in two phases, which use Command.Optional differently:
+//
+//  1. When a model is added, Compose collects each guess there as a name followed by its value, and stores that list in
+//     guessesVariable. The variable is saved with the command, so gpupool can later tell its guesses from the user's
+//     options (provenance.go).
+//  2. At each start, dropRejectedGuessedOptions reads the variable. It removes the guesses that the engine has
+//     rejected, and lists only the names of the others in Command.Optional, as for any option that may be rejected.
+
 // Recipe holds the inputs for generating an engine command, for a model that was added without one.
 type Recipe struct {
 	Program, Path, Name string
@@ -40,10 +49,7 @@ const (
 	autoToolChoice  = "--enable-auto-tool-choice"
 )
 
-// addGuess adds an option without which the engine can start. The value "" adds nothing.
-//
-// c.Optional normally lists only the names of options. A guess adds its value too, as in ["--tool-call-parser",
-// "hermes"], so that Compose can store the pair in guessesVariable.
+// addGuess adds a guess, and lists it in c.Optional as in ["--tool-call-parser", "hermes"]. The value "" adds nothing.
 func (c *Command) addGuess(option, value string) {
 	if value != "" && c.addOptional(option, value) {
 		c.Optional = append(c.Optional, value)

@@ -34,7 +34,7 @@ type engine struct {
 	hasCopy           bool          // of its weights in host memory, which stays allocated while it is awake
 	deniedCopy        bool          // see allotCopies
 
-	gpu, host ledger.Claim // written only by book
+	gpu, host ledger.Holding // written only by book
 	// Its footprints on each device. awakeMiB 0 means that it needs every other engine asleep.
 	awakeMiB, asleepMiB, kvMiB int64
 

@@ -14,6 +14,10 @@ import (
 
 // A takeover avoids a cold start: one model's replica reuses the running engine process of another (the donor), and
 // loads its own weights into it. The donor becomes cold, which means that it has no process.
+//
+// All of processState moves to the new replica. What describes the process stays as it is: its abilities, its port, its
+// KV cache and its API key. What describes the donor's weights is reset: their files, their memory, their sleeps and
+// their checks. A new field of processState belongs to one of those two groups.
 
 // canTakeOver reports whether the donor's running engine could serve e by loading e's weights. The scheduler has
 // already checked that the two models have the same architecture and tokenizer.
@@ -62,24 +66,24 @@ func (w *worker) takeOver(r, donor *replica) {
 	donor.Status = protocol.Status{ReplicaName: donor.ReplicaName, State: phase.Cold, StateRevision: donor.want.StateRevision}
 	donor.processState = processState{}
 
-	// Record the new model. r.want is the server's desired state; r.spec is what the process serves, so far the donor's
-	// model.
+	// Reset what described the donor's weights. r.want is the server's desired state; r.spec is what the process serves,
+	// which so far is the donor's model.
 	p := r.process
 	clear(r.gpuMiBByState) // Other weights may take other memory.
 	r.spec = r.want
 	files := &weightFiles{spec: r.want}
-	r.files, r.frozen, r.sleptToDisk = files, false, false
-	r.stall, r.wakesSinceLoad, r.triedLoader = stallWatch{}, 0, ""
+	r.files, r.frozen, r.sleptToDisk = files, false, false         // The load below leaves the engine awake.
+	r.stall, r.wakesSinceLoad, r.triedLoader = stallWatch{}, 0, "" // These count from the last load.
 	r.spec.Weights = cmp.Or(r.want.Weights, p.kind.Options(r.want.Command, r.want.Env).Source)
 	p.output.rename(r.ReplicaName)
 
 	// Wake the engine and load the weights, outside the worker's loop.
-	weights, abilities, h := r.spec.Weights, r.abilities, w.historyOf(r.spec)
+	weights, abilities, past := r.spec.Weights, r.abilities, w.historyOf(r.spec)
 	load := func(ctx context.Context) error { return p.kind.Reload(ctx, p.client, weights) }
 	if loadsAsleep {
 		load = w.diskWaker(r, weights)
 	}
-	answer := h.answer
+	answer := past.answer
 	if answer.IsZero() && r.answer.HasLogprobs() {
 		// The model has never run here, but fine-tunes nearly always agree on the probe. One that does not starts cold
 		// once, which records its own answer.
@@ -109,7 +113,7 @@ func (w *worker) takeOver(r, donor *replica) {
 		failed: func(err error) {
 			r.reloadMismatched = errors.Is(err, errMismatch)
 			if loadsAsleep && errors.Is(err, errReload) {
-				h.giveUpLoader(p, p.output.explain(err))
+				past.giveUpLoader(p, p.output.explain(err))
 			}
 			w.stop(r, switchError{fmt.Errorf("cannot load its weights into a running engine, so it starts cold: %w", err)})
 		},

@@ -46,9 +46,9 @@ const (
 // ClaimTime is how long a claim lasts. By then the new worker has engines, which justify it to the plan.
 const ClaimTime = time.Minute
 
-// Claim is a minimum of slots until some time. A slot is the GPUs of one engine: a worker of the class, or a part of a
+// SlotClaim is a minimum of slots until some time. A slot is the GPUs of one engine: a worker of the class, or a part of a
 // wider one that it borrows.
-type Claim struct {
+type SlotClaim struct {
 	Cause Cause
 	Slots int
 	Until work.Time
@@ -69,7 +69,7 @@ type Account struct {
 	hold, spare           int
 	holdCause, spareCause Cause
 	peak                  load.Peak // of the plans' Hold, which delays a scale-down
-	claim                 Claim
+	claim                 SlotClaim
 	forgone               bool // see Forgo
 	taken                 int  // workers that tasks took, and that have not been replaced
 }
@@ -97,7 +97,7 @@ func (a *Account) Replan(now work.Time, window time.Duration, p Plan) {
 
 // Claim asks for one slot more than the class has now. It replaces any earlier claim, so claims never add up.
 func (a *Account) Claim(now work.Time, cause Cause, slots int) {
-	a.claim = Claim{cause, slots + 1, now.Add(ClaimTime)}
+	a.claim = SlotClaim{cause, slots + 1, now.Add(ClaimTime)}
 }
 
 // ClaimEnd is when the decision may change without a call.

@@ -1,39 +1,39 @@
-// Package ledger accounts for the memory of a GPU or a host. Totals change only through claims, so policies can read a
+// Package ledger accounts for the memory of a GPU or a host. Totals change only through holdings, so policies can read a
 // ledger but not correct it. No operation depends on the number of engines.
 package ledger
 
-// Ledger is the total of the claims on some memory.
+// Ledger is the total of the holdings on some memory.
 type Ledger struct{ now, soon int64 }
 
-// Free returns what the claims leave of a capacity: now, and once the changes under way are complete.
+// Free returns what the holdings leave of a capacity: now, and once the changes under way are complete.
 func (l *Ledger) Free(capacityMiB int64) (now, soon int64) {
 	return capacityMiB - l.now, capacityMiB - l.soon
 }
 
-// Claim is the memory that one engine holds, in each of the ledgers that it has joined.
-type Claim struct {
+// Holding is the memory that one engine holds, in each of the ledgers that it has joined.
+type Holding struct {
 	now, soon int64
 	ledgers   []*Ledger
 }
 
-// Join enters the claim in a ledger.
-func (c *Claim) Join(l *Ledger) {
-	c.ledgers = append(c.ledgers, l)
-	l.now += c.now
-	l.soon += c.soon
+// Join enters the holding in a ledger.
+func (h *Holding) Join(l *Ledger) {
+	h.ledgers = append(h.ledgers, l)
+	l.now += h.now
+	l.soon += h.soon
 }
 
 // Set changes what the engine holds now, and what it will hold after its present change.
-func (c *Claim) Set(now, soon int64) {
-	for _, l := range c.ledgers {
-		l.now += now - c.now
-		l.soon += soon - c.soon
+func (h *Holding) Set(now, soon int64) {
+	for _, l := range h.ledgers {
+		l.now += now - h.now
+		l.soon += soon - h.soon
 	}
-	c.now, c.soon = now, soon
+	h.now, h.soon = now, soon
 }
 
 // MiB is what the engine holds. During a change, that is the larger of the two states.
-func (c *Claim) MiB() int64 { return c.now }
+func (h *Holding) MiB() int64 { return h.now }
 
 // TargetMiB is what it will hold after its present change.
-func (c *Claim) TargetMiB() int64 { return c.soon }
+func (h *Holding) TargetMiB() int64 { return h.soon }

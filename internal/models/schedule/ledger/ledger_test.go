@@ -9,7 +9,7 @@ import (
 
 func TestClaimsAddUpInEachLedger(t *testing.T) {
 	var pod, machine Ledger
-	var a, b Claim
+	var a, b Holding
 	a.Set(10, 10)
 	a.Join(&pod)
 	a.Join(&machine)
