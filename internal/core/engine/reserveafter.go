@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"slices"
 
+	"github.com/gpupool/gpupool/internal/core/queue"
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
@@ -11,14 +12,36 @@ import (
 // The reservation exists all the same. It keeps the task first, and it keeps out notebooks, servers and bookings, because
 // the task would lose its reservation behind one of those.
 
-// openUntil is when GPUs begin to be kept for a task that is first now. It is 0 if they are kept at once.
-func (ps *poolStore) openUntil(t *Task) work.Time {
+// delayEnd is when GPUs begin to be kept for a task that is first now. It is 0 if they are kept at once.
+func (ps *poolStore) delayEnd(t *Task) work.Time {
 	at := cmp.Or(t.FirstSince, ps.now).Add(t.pool.ReserveAfter)
-	wasInterrupted := t.DrainedAttempts > 0 || t.InterruptedAttempts > 0
-	if at <= ps.now || wasInterrupted || t.IsModelWorker() || t.hasRestrictedPriority() || ps.withinGuarantee(t) {
+	if at <= ps.now || t.wasInterrupted() || t.IsModelWorker() || t.hasRestrictedPriority() || ps.withinGuarantee(t) {
 		return 0
 	}
 	return at
+}
+
+func (t *Task) wasInterrupted() bool { return t.DrainedAttempts > 0 || t.InterruptedAttempts > 0 }
+
+// openUntil is until when t's reservation of parts is open. A wide task behind it waits for that too, so it is not open
+// while such a task was interrupted, or has long been displaced. Otherwise each newcomer's delay could starve that task.
+func (rs *reserver) openUntil(t *Task, parts []work.Part) work.Time {
+	until, gpus := rs.pools.delayEnd(t), gpusOf(parts)
+	if until == 0 || len(gpus) == 0 {
+		return until
+	}
+	mustNotWait := func(other *Task) bool {
+		isOverdue := other.FirstSince != 0 && rs.now.Sub(other.FirstSince) >= max(queue.MaxWaitForShare, t.pool.ReserveAfter)
+		if !isOverdue && !other.wasInterrupted() || !rs.mayBeFirst(other) || rs.minMilli(other) <= 1000 {
+			return false
+		}
+		return slices.Contains(rs.cluster.CandidateModels(t.pool.Name, other.request()), rs.cluster.ModelOf(gpus[0])) &&
+			rs.placer.whyOverLimit(other).Code == "" && rs.cluster.Feasible(t.pool.Name, other.request(), true /* onlyUsable */)
+	}
+	if slices.ContainsFunc(rs.pools.subQueueHeads(t.pool), mustNotWait) {
+		return 0
+	}
+	return until
 }
 
 // IsOpen reports whether any batch job may still use the reservation's GPUs.
@@ -32,7 +55,7 @@ func (bf *backfill) passesOpen(t *Task, w window) bool {
 // mayBePassed reports whether jobs that are submitted later can delay a queued task, although it is first by then. A
 // task for one GPU takes the next one, unless smaller tasks keep refilling it.
 func (es *estimator) mayBePassed(t *Task) bool {
-	return es.pools.openUntil(t) != 0 && (es.wholeMilli(t) > 1000 || t.GathersGPUs())
+	return es.pools.delayEnd(t) != 0 && (es.wholeMilli(t) > 1000 || t.GathersGPUs())
 }
 
 // liftOpenReservations shows a pool's GPUs as a plain job sees them, until reinstate is called.

@@ -138,3 +138,42 @@ func TestWhoNeverWaitsForReserveAfter(t *testing.T) {
 		}
 	}
 }
+
+// Bob's task is held, so that Eve's is first when his comes back.
+func TestLongDisplacedTaskWaitsForNoFurtherDelay(t *testing.T) {
+	for waited, isOpen := range map[time.Duration]bool{24 * time.Hour: true, 8 * 24 * time.Hour: false} {
+		l := newPatientLab(t)
+		displaced := l.start("bob", 4, 0)
+		l.step(Hold{Task: displaced.ID, On: true})
+		l.pass(l.now.Add(waited))
+		l.start("ann", 1, 0)
+		newcomer := l.start("eve", 4, 0)
+		l.step(Hold{Task: displaced.ID})
+		if r := newcomer.Reservation(); r == nil || r.IsOpen(l.now) != isOpen {
+			t.Errorf("after %s, the newcomer's reservation is %+v", waited, r)
+		}
+	}
+}
+
+func TestDrainedJobWaitsForNoOtherTasksDelay(t *testing.T) {
+	l := newPatientLab(t)
+	drained := l.start("eve", 3, 0)
+	l.pass(l.now.Add(time.Hour))
+	first := l.start("bob", 3, 0)
+	l.judge(gpu.VerdictDrain, 3)
+	l.pass(l.now.Add(time.Minute))
+	if l.e.First("p") != first || !drained.IsQueued() || l.passes(work.Spec{}) {
+		t.Errorf("the drained job is %s behind task %d; want it to wait, and no later job to pass", drained.State, l.e.First("p").ID)
+	}
+}
+
+func TestJobThatPassedCanWake(t *testing.T) {
+	l := newPatientLab(t)
+	l.start("bob", 4, 0)
+	passed := l.start("eve", 1, 0)
+	l.step(Park{passed.ID, "eve"})
+	l.step(Wake{passed.ID, "eve"})
+	if !passed.IsRunning() {
+		t.Errorf("it is %s: %s", passed.State, l.explanation(passed).Reason.Msg)
+	}
+}

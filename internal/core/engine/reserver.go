@@ -290,7 +290,7 @@ func (rs *reserver) set(t *Task, parts []work.Part, before work.TaskID) {
 	own := t.Reservation()
 	parts = rs.withCPUAndMemory(t, parts)
 	f := ReservationSet{Task: t.ID, Parts: parts, Before: before, Since: rs.now, KeptMilli: rs.keptMilli(t, parts)}
-	f.OpenUntil = rs.pools.openUntil(t)
+	f.OpenUntil = rs.openUntil(t, parts)
 	parksEnd := rs.backfill.firstShortParkEnd(t, parts)
 	if own != nil {
 		sameResources := func(a, b work.Part) bool { return a.Host == b.Host && a.CPUMilli == b.CPUMilli && a.MemMiB == b.MemMiB }
