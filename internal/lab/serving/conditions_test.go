@@ -12,12 +12,12 @@ import (
 // conditionsHeading is the column that gives a scenario's GPU, its RAM, its contexts and the time that counts.
 const conditionsHeading = "conditions"
 
-// TestDocsStateTheConditions compares that column with what each scenario simulates. The README and docs/numbers.md have
-// it in each row, and the simulator's page has it once for each other scenario.
+// TestDocsStateTheConditions compares that column with what each scenario simulates. docs/numbers.md has it in each row,
+// and the simulator's page has it once for each other scenario. The README gives the RAM of its result.
 func TestDocsStateTheConditions(t *testing.T) {
 	t.Parallel()
 	stated := map[string][]string{}
-	for _, page := range []string{readmePage, resultsPage, methodPage} {
+	for _, page := range []string{resultsPage, methodPage} {
 		for _, r := range tableRows(readPage(t, page)) {
 			if r.headings[0] != "scenario" {
 				continue
@@ -32,6 +32,9 @@ func TestDocsStateTheConditions(t *testing.T) {
 				t.Errorf("%s:%d: %s gives its RAM in a column that is not checked", page, r.line, name)
 			}
 		}
+	}
+	for _, conditions := range stated["one-server-stock-even"] {
+		requireText(t, readmePage, "The result assumes "+strings.Split(conditions, ", ")[1])
 	}
 	mainResults := readPage(t, resultsPage)
 	for _, r := range allRows() {
@@ -77,7 +80,5 @@ func TestReadmeContextsAgreeWithScoreboard(t *testing.T) {
 	_, full := all.extremes("one-server-newer-full", gpupool)
 	_, short := all.extremes("one-server-newer-32k", gpupool)
 	want := fmt.Sprintf("need **%g H100s at their full contexts** of up to 128k, and %g at 32k", full.held, short.held)
-	if !strings.Contains(strings.ReplaceAll(readPage(t, readmePage), "\n", " "), want) {
-		t.Errorf("README.md does not say: %s", want)
-	}
+	requireText(t, readmePage, want)
 }

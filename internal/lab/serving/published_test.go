@@ -26,6 +26,14 @@ func readPage(t *testing.T, page string) string {
 	return string(text)
 }
 
+// requireText fails unless a page has this text, however its lines are wrapped.
+func requireText(t *testing.T, page, want string) {
+	t.Helper()
+	if !strings.Contains(strings.Join(strings.Fields(readPage(t, page)), " "), want) {
+		t.Errorf("%s does not say: %s", page, want)
+	}
+}
+
 func readBothRecordings(t *testing.T) recording {
 	t.Helper()
 	all := readRecording(t, scoreboardFile)
@@ -34,12 +42,15 @@ func readBothRecordings(t *testing.T) recording {
 }
 
 // TestDocsAgreeWithScoreboard checks every cell of each table of scenarios, by the heading of its column. The README may
-// have no other table of results.
+// have no table, so that none of its figures goes unchecked.
 func TestDocsAgreeWithScoreboard(t *testing.T) {
 	t.Parallel()
 	all := readBothRecordings(t)
 	published := map[string]bool{}
-	for _, page := range []string{readmePage, resultsPage, methodPage} {
+	for _, r := range tableRows(readPage(t, readmePage)) {
+		t.Errorf("%s:%d: a table of results belongs in %s", readmePage, r.line, resultsPage)
+	}
+	for _, page := range []string{resultsPage, methodPage} {
 		for _, r := range tableRows(readPage(t, page)) {
 			name := strings.Trim(r.cells[0], "`")
 			if _, worst := all.extremes(name, gpupool); worst.name != "" {
@@ -49,7 +60,7 @@ func TestDocsAgreeWithScoreboard(t *testing.T) {
 						t.Errorf("%s:%d: column %d (%s) of %s %s", page, r.line, i+1, heading, name, why)
 					}
 				}
-			} else if r.headings[0] == "scenario" || page == readmePage && r.headings[0] != "page" {
+			} else if r.headings[0] == "scenario" {
 				t.Errorf("%s:%d: %s is no scenario of the scoreboard", page, r.line, name)
 			}
 		}
@@ -65,10 +76,27 @@ func TestDocsAgreeWithScoreboard(t *testing.T) {
 func TestReadmeSavingAgreesWithScoreboard(t *testing.T) {
 	t.Parallel()
 	figures := readBothRecordings(t).figures("one-server-stock-even")
-	want := fmt.Sprintf("**%s H100s instead of the %s** that keep them all loaded, but the median answer takes %s.",
-		figures["GPUs with gpupool"][0], figures["static packing"][0], figures["median answer"][0])
-	if !strings.Contains(strings.ReplaceAll(readPage(t, readmePage), "\n", " "), want) {
-		t.Errorf("README.md does not say: %s", want)
+	requireText(t, readmePage, fmt.Sprintf("**%s H100s instead of the %s** that keep them all loaded, but the median answer takes %s.",
+		figures["GPUs with gpupool"][0], figures["static packing"][0], figures["median answer"][0]))
+	requireText(t, readmePage, fmt.Sprintf("Swapping that you could build yourself needs %s.", figures["split by hand"][0]))
+}
+
+// TestCostsAgreeWithScoreboard checks the median answers, and the good requests with the warm-up, that docs/numbers.md
+// gives below its tables.
+func TestCostsAgreeWithScoreboard(t *testing.T) {
+	t.Parallel()
+	all := readBothRecordings(t)
+	withWarmUp := func(name string) string { return all.figures(name)["from minute 0"][0] }
+	answer := func(name string) string { return all.figures(name)["median answer"][0] }
+	for _, want := range []string{
+		fmt.Sprintf("Including the warm-up, %s of the first row's requests are good.", withWarmUp("one-server-stock-even")),
+		fmt.Sprintf("In the first row, the median answer takes %s with static packing", answer("one-server-stock-even")),
+		fmt.Sprintf("Including the warm-up, %s and %s of", withWarmUp("one-server-newer-full"), withWarmUp("one-server-newer-32k")),
+		fmt.Sprintf("takes %s in the first row, and %s in the second.", answer("office-forty"), answer("office-two-4090")),
+		fmt.Sprintf("In `autoscaled-steady`, %s of the requests are good including the warm-up, and the median answer takes %s with",
+			withWarmUp("autoscaled-steady"), answer("autoscaled-steady")),
+	} {
+		requireText(t, resultsPage, want)
 	}
 }
 
@@ -199,8 +227,8 @@ func (all recording) figures(name string) map[string][]string {
 		"GPUs tested": {fmt.Sprint(r.gpus)}, "needed": {fmt.Sprint(r.needed)},
 		"held": {fmt.Sprintf("%.1f", r.held)}, "nodes": {fmt.Sprintf("%.1f", r.nodes)},
 		"good": {percent(r.good)}, "worst kind": {percent(r.worstKind)},
-		"from minute 0": {percent(r.fromStart)}, "on time with gpupool": {percent(r.fromStart)},
-		"failed": {fmt.Sprint(r.failed)}, "starts an hour": {fmt.Sprint(r.starts)},
+		"from minute 0": {percent(r.fromStart)},
+		"failed":        {fmt.Sprint(r.failed)}, "starts an hour": {fmt.Sprint(r.starts)},
 		"median answer":     {fmt.Sprintf("%.1f s instead of %.1f", r.answer, static.answer)},
 		"LRU on these GPUs": {percent(lru.good)},
 	}
