@@ -47,6 +47,9 @@ func observeChange(t *testing.T, before, after Model) (seen []string) {
 			default:
 				seen = append(seen, "waits")
 			}
+		}
+		// The end of the first request lets the second begin, so none ends until both were looked at.
+		for _, ticket := range tickets {
 			ticket.Finish()
 		}
 		time.Sleep(2 * time.Minute)
