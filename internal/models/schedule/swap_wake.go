@@ -258,13 +258,15 @@ func (s *Scheduler) wakeupFor(d waitingModel, e *engine, isNew bool) *wakeup {
 }
 
 // interruptsSwap reports whether the victims' sleeps would come between a more urgent model's sleep and its wake. That wake
-// would have to wait for them too. A sleep that outlasts latePenalty may hang, so nobody yields to it any longer.
+// would have to wait for them too. A sleep that outlasts latePenalty may hang, so nobody yields to it any longer. A
+// start never yields, because the order of starts decides which models share a GPU, and that is rarely repaired.
 func (s *clock) interruptsSwap(p *wakeup) bool {
 	isAwaited := func(e *engine) bool {
 		return e.movesWeights(phase.Asleep) && !s.dueOrSetTimer(e.Since().Add(latePenalty))
 	}
 	wouldSleep := func(v victim) bool { return v.Started() && !v.mustStop } // A stop or a suspension holds up no wake.
-	return slices.ContainsFunc(p.victims, wouldSleep) && p.engine.contended() && slices.ContainsFunc(p.engine.occupants(), isAwaited)
+	e := p.engine
+	return e.Started() && slices.ContainsFunc(p.victims, wouldSleep) && e.contended() && slices.ContainsFunc(e.occupants(), isAwaited)
 }
 
 // execute reserves a wakeup's memory and issues the commands that are due. It reports whether the

@@ -77,6 +77,13 @@ func TestSecondSwapWaitsForTheFirst(t *testing.T) {
 	unittest.Contains(t, "after two more", w.play(t, "wait for=2s"), "send 6")
 }
 
+// Starts that yielded to swaps would come in another order, and that order decides for hours which models share a GPU.
+func TestStartDoesNotWaitForAnotherSwap(t *testing.T) {
+	w := playing(t, "a sleeps; b sleeps; c sleeps; cold sleeps",
+		"worker 1; ask c 1 then=15s; over 1; ask a 2 then=15s; ask b 3 then=15s; over 2 3 then=1s; ask c 4 then=500ms")
+	unittest.Contains(t, "while the first victim falls asleep", w.play(t, "ask cold 5"), "sleep ")
+}
+
 // No engine wakes until the hung one has ended. By then the second victim must be asleep, so that both wakes can begin.
 func TestHungSleepDoesNotHoldUpOtherSleeps(t *testing.T) {
 	w := twoSwaps(t)
