@@ -33,7 +33,7 @@ func (s *Scheduler) hasBusyPin(engines []*engine) bool {
 		}
 		queue := e.model.queue
 		hasWaited := len(queue) > 0 && !queue[0].Backlog && s.dueOrSetTimer(queue[0].arrived.Add(maxPinHold))
-		if hasWaited || e.isOnlyPinAmong(engines) && s.hasLongRequest(e) {
+		if hasWaited || e.isOnlyPinAmong(engines) && (s.hasLongRequest(e) || s.expectsLongRequest(e)) {
 			return true
 		}
 	}
@@ -43,6 +43,12 @@ func (s *Scheduler) hasBusyPin(engines []*engine) bool {
 // hasLongRequest reports whether a request has been in flight for maxPinHold. If not, it sets a timer for that time.
 func (s *Scheduler) hasLongRequest(e *engine) bool {
 	return !e.idle() && s.dueOrSetTimer(e.requests[0].dispatchedAt.Add(maxPinHold))
+}
+
+// expectsLongRequest reports whether an engine is busy soon after a long request. Its present ones may be as long, and a
+// pin that closed to find that out would stall again after each of them.
+func (s *Scheduler) expectsLongRequest(e *engine) bool {
+	return !e.idle() && e.longRequestEndedAt != 0 && !s.dueOrSetTimer(e.longRequestEndedAt.Add(longRequestMemory))
 }
 
 // isOnlyPinAmong reports whether the engine's model must stay awake, and nothing but these engines serves it.

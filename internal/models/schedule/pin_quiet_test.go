@@ -54,6 +54,23 @@ func TestPinServesAgainWhenARequestProvesLong(t *testing.T) {
 	})
 }
 
+// Whenever a long answer ends, the next is still too young to count as long.
+func TestPinWithOverlappingLongRequestsStaysOpen(t *testing.T) {
+	eachPinInTheWay(t, func(t *testing.T, w pinInTheWay) {
+		w.play(t, "ask a 10 then=21s; ask b 2; "+w.blocked)
+		for id := 10; id < 20; id += 2 {
+			log := w.play(t, fmt.Sprintf("ask a %d then=7s; over %d then=1s; ask a %d", id+2, id, id+1))
+			unittest.Contains(t, "at once", log, fmt.Sprintf("send %d to 1", id+1))
+			w.play(t, fmt.Sprintf("over %d then=10s", id+1))
+		}
+		log := w.play(t, "ask a 30; over 20")
+		for id := 30; id < 38; id++ { // The last of these find the pin closed.
+			log += w.play(t, fmt.Sprintf("wait for=5s; ask a %d then=5s; over %d", id+1, id))
+		}
+		unittest.Contains(t, "after a minute of short requests", log, w.end)
+	})
+}
+
 func TestRecallEndsWhenNobodyWaits(t *testing.T) {
 	eachPinInTheWay(t, func(t *testing.T, w pinInTheWay) {
 		w.play(t, "ask a 1; ask b 2; "+w.blocked+" then=5s; ask a 3")
