@@ -64,7 +64,7 @@ func (k Kind) TryInference(ctx context.Context, c *Client, q Inference, name str
 			return &a, k.bestRoute(ctx, c, q, route), nil
 		case !responded:
 			return nil, "", cmp.Or(fault, err)
-		case status.Status == http.StatusUnauthorized && k.IsKnown(): // An unknown program may want a header that its clients send.
+		case status.Status == http.StatusUnauthorized && k.needsOurKey(ctx, c, q):
 			return nil, "", fmt.Errorf("%w: %w", ErrKeyRefused, err)
 		case q.Required && k.refusesRoute(status.Status):
 			return nil, "", fmt.Errorf("it is no %s model; if that is intended, repeat the change with --kind and its new kind "+
@@ -74,6 +74,16 @@ func (k Kind) TryInference(ctx context.Context, c *Client, q Inference, name str
 		}
 	}
 	return nil, "", fault
+}
+
+// needsOurKey reports whether an engine that refuses gpupool's key is of no use to clients. An unknown program may want a
+// header that they send. vLLM checks its key only under /v1, and its rerankers also answer outside that.
+func (k Kind) needsOurKey(ctx context.Context, c *Client, q Inference) bool {
+	if !k.IsKnown() || q.Route == chatRoute || q.Route == completionRoute {
+		return k.IsKnown()
+	}
+	_, err := c.do(ctx, http.MethodPost, "/rerank", smallestRequest("/rerank", q.Model))
+	return err != nil
 }
 
 // bestRoute returns the route that tells a model's kind, given one that has answered. Every chat model completes too.

@@ -28,11 +28,29 @@ func TestTryInference(t *testing.T) {
 		"one that used to chat": {anyCommand(), chatRoute, [4]int{500}, false, true},
 	} {
 		s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if r.URL.Path == "/rerank" {
+				http.NotFound(w, r)
+				return
+			}
 			w.WriteHeader(c.statuses[slices.Index(ProbeRoutes(), r.URL.Path)])
 		}))
 		answer, _, fault := c.kind.TryInference(t.Context(), &Client{BaseURL: s.URL}, Inference{Route: c.route, Model: "m"}, "")
 		unittest.Equal(t, what, []bool{answer != nil, fault != nil}, []bool{c.answers, c.fails})
 		s.Close()
+	}
+}
+
+// vLLM's AuthenticationMiddleware guards only paths that begin with /v1.
+func TestRerankerMayKeepItsOwnKey(t *testing.T) {
+	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if strings.HasPrefix(r.URL.Path, "/v1") {
+			w.WriteHeader(http.StatusUnauthorized)
+		}
+	}))
+	defer s.Close()
+	for route, fails := range map[string]bool{"/v1/rerank": false, chatRoute: true} {
+		_, _, fault := vLLM().TryInference(t.Context(), &Client{BaseURL: s.URL}, Inference{Route: route, Model: "m"}, "")
+		unittest.Equal(t, route, fault != nil, fails)
 	}
 }
 
