@@ -99,7 +99,7 @@ func (f *Files) FreeDiskSpace() (err error) {
 			attainable += t.endedBytes
 		}
 	}
-	if attainable < MinFree+headroom {
+	if attainable < MinFree {
 		tenants = slices.DeleteFunc(tenants, func(t *tenantLogs) bool { return t.tenant != f.heaviest.tenant })
 	}
 

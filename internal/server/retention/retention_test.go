@@ -59,7 +59,7 @@ func TestSmallerTenantLosesOutputOnlyToEndTheShortage(t *testing.T) {
 		annEnded bool
 		shortMiB int
 		want     string
-	}{{false, 1, "23"}, {false, 40, "123"}, {true, 40, "1"}} {
+	}{{false, 1, "23"}, {false, 5, "23"}, {false, 40, "123"}, {true, 40, "1"}} {
 		ann := Task{Tenant: "ann", Ended: c.annEnded}
 		f := stored(t, Task{Tenant: "bob", Ended: true}, ann, ann)
 		f.FreeBytes = func() int64 { return MinFree + int64(30-10*len(holders(f.RunDir, "log-0"))-c.shortMiB)<<20 }
