@@ -87,7 +87,8 @@ webhooks:
     expression: >-
       has(oldObject.metadata.deletionTimestamp) && !(oldObject.status.?phase.orValue('') in ['Succeeded', 'Failed']) &&
       'batch.kubernetes.io/job-tracking' in object.metadata.?finalizers.orValue([])
-  - name: ends-by-disruption
+  # Conditions merge by name. Under another name, kubectl apply could leave 0.10.0's beside this one.
+  - name: fails-by-disruption
     expression: "object.status.?phase.orValue('') in ['Succeeded', 'Failed'] && object.status.?conditions.orValue([]).exists(c, c.type == 'DisruptionTarget' && c.status == 'True')"
 ---
 # Only gpupool and cluster admins may remove the scheduling gate.
