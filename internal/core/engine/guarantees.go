@@ -111,10 +111,14 @@ func (ps *poolStore) exceedsReducedGuarantee(t *Task) bool {
 	return ps.quota.IsReduced(t.Tenant()) && ps.quota.Headroom(t.Tenant()) < 0 && !t.nonPreemptible()
 }
 
+func (ps *poolStore) claimableBy(t *Task) int {
+	return ps.quota.ClaimableBy(t.Tenant(), ps.minMilli(t))
+}
+
 // claimIsRoundedUp reports whether a task is within its guaranteed quota only because a reduced one is rounded up to whole
 // GPUs. There can be more such tasks than GPUs, so they take turns.
 func (ps *poolStore) claimIsRoundedUp(t *Task) bool {
-	return ps.quota.IsRoundedUp(t.Tenant()) && ps.withinGuarantee(t) &&
+	return ps.quota.IsReduced(t.Tenant()) && ps.claimableBy(t) > ps.quota.Guarantee(t.Tenant()) && ps.withinGuarantee(t) &&
 		ps.quota.NeedsRoundingUp(t.Tenant(), t.pool.Name, ps.demandOf(t).Plus(ps.pendingDemand(t)))
 }
 

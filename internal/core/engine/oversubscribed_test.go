@@ -109,3 +109,36 @@ func TestReducedGuaranteeIgnoresNames(t *testing.T) {
 		}
 	}
 }
+
+// Four tenants are guaranteed two GPUs each, and six GPUs are left. Each has one job of the size of its guarantee.
+func TestTiedTenantsCanRunJobsOfTheirWholeGuarantee(t *testing.T) {
+	for _, c := range []struct {
+		name              string
+		borrowed, running int
+		noPreempt         bool
+	}{{"from a borrower", 6, 3, false}, {"non-preemptible", 0, 2, true}} {
+		m := newHarness(1, testConfig(), nil)
+		m.ledger = NewHistoryChecker(testConfig())
+		tenants := []work.Tenant{{Name: "guest"}}
+		for _, name := range []string{"a", "b", "c", "d"} {
+			tenants = append(tenants, work.Tenant{Name: name, GuaranteeGPUs: 2})
+		}
+		m.setUp(work.Pool{MinRuntime: time.Minute}, 1, 6, tenants...)
+		for range c.borrowed {
+			m.submit(work.Spec{Tenant: "guest", Request: work.Request{GPUs: 1}}, 24*time.Hour)
+		}
+		for _, x := range tenants[1:] {
+			job := work.Spec{Tenant: x.Name, Request: work.Request{GPUs: 2}}
+			job.NoPreempt = c.noPreempt
+			m.submit(job, 24*time.Hour)
+		}
+		m.pass(m.now.Add(3 * time.Hour))
+		running := 0
+		for _, x := range tenants[1:] {
+			running += m.e.quota.Usage(x.Name).Running
+		}
+		if m.err != nil || running != c.running || m.preemptions() != c.borrowed {
+			t.Errorf("%s: %d jobs run after %d preemptions: %v", c.name, running, m.preemptions(), m.err)
+		}
+	}
+}

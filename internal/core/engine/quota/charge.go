@@ -93,9 +93,9 @@ func (q *Ledger) Demand(pool string, need Usage) Charge {
 }
 
 // WithinGuarantee reports whether a tenant stays within what it may claim after adding need. Only the resources in need
-// are checked.
-func (q *Ledger) WithinGuarantee(tenant, pool string, need Usage) bool {
-	return q.within(q.Claimable(tenant), tenant, pool, need)
+// are checked. taskMilli is the width of the task that asks, since need may include other tasks.
+func (q *Ledger) WithinGuarantee(tenant, pool string, taskMilli int, need Usage) bool {
+	return q.within(q.ClaimableBy(tenant, taskMilli), tenant, pool, need)
 }
 
 // NeedsRoundingUp reports whether adding need takes a tenant beyond its Guarantee.

@@ -32,6 +32,22 @@ func (q *Ledger) Claimable(tenant string) int {
 	return max(guarantee, q.roundedUp[tenant])
 }
 
+// ClaimableBy is Claimable for a task of some width. A tenant that divides a tie may always round up for one task that
+// its Guarantee could never cover. Otherwise none of the tied tenants could run a job of the size that it was promised.
+func (q *Ledger) ClaimableBy(tenant string, taskMilli int) int {
+	if taskMilli > q.Guarantee(tenant) {
+		return q.mostClaimable(tenant)
+	}
+	return q.Claimable(tenant)
+}
+
+func (q *Ledger) mostClaimable(tenant string) int {
+	if q.IsReduced(tenant) && int(q.tenants[tenant].GuaranteeGPUs*1000)%1000 == 0 { // Only a tie makes a fraction of that.
+		return max(roundUp(q.Guarantee(tenant)), q.Claimable(tenant))
+	}
+	return q.Claimable(tenant)
+}
+
 // IsRoundedUp reports whether a tenant may claim more than its Guarantee.
 func (q *Ledger) IsRoundedUp(tenant string) bool { return q.Claimable(tenant) > q.Guarantee(tenant) }
 
@@ -198,7 +214,7 @@ func (p *NonPreemptibleUsage) WhyCannotAdd(tenant string, parts []work.Part, una
 		}
 		// owed is the part of their guarantees that other tenants do not hold yet, which must stay reclaimable.
 		owed := p.guaranteedToOthers(tenant, held, 1 /* unit */)
-		if held[tenant]+need <= p.ledger.Claimable(tenant) {
+		if held[tenant]+need <= p.ledger.mostClaimable(tenant) {
 			owed -= p.owedToRoundedUp(tenant, held)
 		}
 		if nonPreemptible+need+owed > total {
@@ -252,7 +268,7 @@ func (p *NonPreemptibleUsage) guaranteedToOthers(except string, held map[string]
 // turns on the GPUs that they divide. If each had to leave the others' fractions, none could use such a GPU whole.
 func (p *NonPreemptibleUsage) owedToRoundedUp(except string, held map[string]int) (sum int) {
 	for name := range p.ledger.tenants { // map order is irrelevant: a sum of whole numbers
-		if name != except && p.ledger.IsRoundedUp(name) {
+		if name != except && p.ledger.mostClaimable(name) > p.ledger.Guarantee(name) {
 			sum += max(p.ledger.Guarantee(name)-held[name], 0) % 1000
 		}
 	}
