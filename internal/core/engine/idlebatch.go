@@ -23,14 +23,23 @@ func (en *env) isBatchJobPastIdleLimit(t *Task) bool {
 	return t.isBatchJob() && limit > 0 && since != 0 && en.now.Sub(since) >= limit
 }
 
-// sparesBatchJob reports whether a job goes on past its idle limit. One that cannot be parked is ended all the same, but
-// not merely because its host is out of reach.
+// isSparedBatchJob reports whether a job still runs only because nobody wants its GPUs. It can be parked at once.
+func (en *env) isSparedBatchJob(t *Task) bool {
+	due := t.idleDeadline()
+	return due != 0 && en.now >= due && t.isBatchJob() && en.parkable(t)
+}
+
+// sparesBatchJob reports whether a job goes on past its idle limit. One that cannot be parked is ended all the same. The
+// exceptions are a job whose host is out of reach, and one that could have been parked when it was first spared.
 func (ip *idlePolicy) sparesBatchJob(t *Task) bool {
 	if !t.isBatchJob() {
 		return false
 	}
 	wouldPark := ip.parkable(t) && t.FailedMoves == 0 || !ip.hostAt(t.lease.Parts[0].Host).Up
-	return wouldPark && !ip.placer.othersWantGPUsOf(t)
+	if wouldPark {
+		t.sparedIdleSince = t.idleSince()
+	}
+	return t.sparedIdleSince == t.idleSince() && !ip.placer.othersWantGPUsOf(t)
 }
 
 // reviewBatchJobs follows a scheduling cycle. It parks the jobs past their idle limit whose GPUs are now wanted, and
@@ -41,7 +50,7 @@ func (ip *idlePolicy) reviewBatchJobs() (changed bool) {
 			continue
 		}
 		for _, t := range ip.idleTasksInReachOf(p) {
-			if due := t.idleDeadline(); due != 0 && ip.now >= max(due, ip.recoveryGraceEnd) && t.isBatchJob() && ip.parkable(t) {
+			if ip.isSparedBatchJob(t) && ip.now >= ip.recoveryGraceEnd {
 				ip.enforceIdleLimit(t)
 				changed = changed || !ip.parkable(t)
 			}
@@ -56,6 +65,7 @@ func (ip *idlePolicy) reviewBatchJobs() (changed bool) {
 		}
 	}
 	if first != nil {
+		first.sparedIdleSince = first.usageWindow().IdleSince() // It gets no new limit, or the next task would wait that out.
 		ip.emit(WakeRequested{first.ID, "the scheduler, because no other task wants its GPUs"})
 	}
 	return changed || first != nil

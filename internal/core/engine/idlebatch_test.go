@@ -10,8 +10,9 @@ import (
 // newBatchStory has a job that works on the CPU beside its only GPU, in a pool whose idle limit is two minutes.
 func newBatchStory(t *testing.T, onIdle work.IdleAction, gpus, submit string) notebookScenario {
 	s := notebookScenario{newStory(Config{Models: testModels}), t}
-	s.step(t, SetPools{[]work.Pool{{Name: "p", Mode: work.Dynamic, TimeLimits: []work.TimeLimit{{MaxIdle: 2 * time.Minute}}, Elastic: work.PoolElastic{
-		OnIdle: map[work.Class]work.IdleAction{work.Training: onIdle}, IdleTimeout: map[work.Class]time.Duration{work.Training: time.Minute}}}}})
+	s.step(t, SetPools{[]work.Pool{{Name: "p", Mode: work.Dynamic, Booking: work.BookingRules{MaxDuration: time.Hour, MaxPerTenant: 1},
+		TimeLimits: []work.TimeLimit{{MaxIdle: 2 * time.Minute}}, Elastic: work.PoolElastic{
+			OnIdle: map[work.Class]work.IdleAction{work.Training: onIdle}, IdleTimeout: map[work.Class]time.Duration{work.Training: time.Minute}}}}})
 	s.play("tenant a", "tenant b", "hosts\nh0 gpus="+gpus+"xH100-80GB mem=512GiB", submit, "obey")
 	return s
 }
@@ -60,4 +61,47 @@ func TestIdleLimitStillEndsAndHandParkingStays(t *testing.T) {
 	s.idle(3*time.Minute, true)
 	s.play("park 1", "obey", "tick 1h", "obey")
 	s.wantStates("if its user parked it", work.Parked)
+}
+
+func TestResumedBatchJobStaysPastItsIdleLimit(t *testing.T) {
+	for _, onIdle := range []work.IdleAction{work.IdleKeep, work.IdlePark} {
+		s := newBatchStory(t, onIdle, "1", "submit a gpus=1")
+		s.idle(6*time.Minute, true)
+		s.play("submit b gpus=1", "obey", "cancel 2", "obey")
+		s.idle(4*time.Second, true)
+		s.play("submit b gpus=1", "obey")
+		s.wantStates("when the next job comes", work.Parked, work.StateCancelled, work.StateRunning)
+
+		s.play("cancel 3", "obey", "tick 2s", "used 1 1 for=2s")
+		s.idle(time.Minute, true)
+		s.play("submit b gpus=1", "obey")
+		s.wantStates("once it has used its GPU", work.StateRunning, work.StateCancelled, work.StateCancelled, work.Queued)
+	}
+}
+
+func TestBatchJobThatItsUserWakesGetsANewIdleLimit(t *testing.T) {
+	s := newBatchStory(t, work.IdleKeep, "1", "submit a gpus=1")
+	s.idle(3*time.Minute, true)
+	s.play("submit b gpus=1", "obey", "wake 1", "cancel 2", "obey")
+	s.idle(time.Minute, true)
+	s.play("submit b gpus=1", "obey")
+	s.wantStates("within that limit", work.StateRunning, work.StateCancelled, work.Queued)
+}
+
+func TestSparedBatchJobIsNotEndedForNobody(t *testing.T) {
+	s := newBatchStory(t, work.IdleKeep, "1", "submit a gpus=1")
+	s.idle(3*time.Minute, true)
+	s.play("submit b gpus=0 mem=500GiB", "obey")
+	s.idle(3*time.Minute, true)
+	s.wantStates("when host memory is too short to park it", work.StateRunning, work.StateRunning)
+}
+
+func TestSparedBatchJobYieldsToABooking(t *testing.T) {
+	s := newBatchStory(t, work.IdleKeep, "1", "submit a gpus=1")
+	s.idle(3*time.Minute, true)
+	s.step(t, Book{"b", "p", 1, s.now, time.Hour, "bob", true})
+	s.play("tick 1s", "obey")
+	s.wantStates("during the booking", work.Parked)
+	s.play("tick 61m", "obey")
+	s.wantStates("after it", work.StateRunning)
 }

@@ -32,6 +32,7 @@ func (ls *leaseStore) applyParkOrResize(f Fact) {
 		t := l.task
 		t.LastMovedAt = ls.now
 		t.Moves++
+		t.sparedIdleSince = 0
 		ls.pools.clearUtilisationKeepMemory(t)
 	case Suspended:
 		l, p := ls.mustPart(f.Owner)
@@ -60,7 +61,9 @@ func (ls *leaseStore) applyParkOrResize(f Fact) {
 		l.task.WakeRequested = false
 		l.task.OriginalSlices = nil
 		ls.pools.clearUtilisation(l.task)
-		l.task.window = nil // discard the usage samples taken while it was suspended
+		if l.task.sparedIdleSince == 0 { // Somebody asked for it, so its idle time begins again.
+			l.task.window = nil
+		}
 	case Resizing:
 		ls.applyResizing(f)
 	case Resized:
