@@ -99,7 +99,7 @@ func (bp *bookingPolicy) evictConflictingTasks(b *booking.Entry) {
 		action := work.MovePreempt
 		// Parking (suspending) loses no work, so prefer it unless the last attempt to park, wake or resize the task
 		// failed.
-		if (l.task.idleAction() == work.IdlePark || bp.isSparedBatchJob(l.task)) && l.task.FailedMoves == 0 && bp.parkable(l.task) {
+		if l.task.idleAction() == work.IdlePark && l.task.FailedMoves == 0 && bp.parkable(l.task) {
 			action = work.MovePark
 		}
 		bp.lifecycle.evict(l, action, work.Preempted.Reasonf("%s booked by %s until %s", gpusAre(b.GPUs), b.Tenant, b.To.Text()))

@@ -20,6 +20,7 @@ func (s *Scheduler) quiesce(engines []*engine) bool {
 	for _, e := range engines {
 		if !takesLong || !e.isOnlyPinAmong(engines) {
 			e.beginDrain()
+			e.quiescedAt = s.now
 		}
 	}
 	return !slices.ContainsFunc(engines, func(e *engine) bool { return !e.idle() })
@@ -33,7 +34,7 @@ func (s *Scheduler) hasBusyPin(engines []*engine) bool {
 		}
 		queue := e.model.queue
 		hasWaited := len(queue) > 0 && !queue[0].Backlog && s.dueOrSetTimer(queue[0].arrived.Add(maxPinHold))
-		if hasWaited || e.isOnlyPinAmong(engines) && (s.hasLongRequest(e) || s.expectsLongRequest(e)) {
+		if hasWaited || e.isOnlyPinAmong(engines) && s.mustStayOpen(e) {
 			return true
 		}
 	}
@@ -45,10 +46,16 @@ func (s *Scheduler) hasLongRequest(e *engine) bool {
 	return !e.idle() && s.dueOrSetTimer(e.requests[0].dispatchedAt.Add(maxPinHold))
 }
 
-// expectsLongRequest reports whether an engine is busy soon after a long request. Its present ones may be as long, and a
-// pin that closed to find that out would stall again after each of them.
-func (s *Scheduler) expectsLongRequest(e *engine) bool {
-	return !e.idle() && e.longRequestEndedAt != 0 && !s.dueOrSetTimer(e.longRequestEndedAt.Add(longRequestMemory))
+// mustStayOpen reports whether a pin has a long request, or is busy soon after it closed in vain. If its long requests
+// overlap, it would otherwise close each time that the oldest ends.
+func (s *Scheduler) mustStayOpen(e *engine) bool {
+	if !s.hasLongRequest(e) {
+		return !e.idle() && e.staysOpenUntil != 0 && !s.dueOrSetTimer(e.staysOpenUntil)
+	}
+	if e.quiescedAt >= e.requests[0].dispatchedAt { // It closed to wait for this one.
+		e.staysOpenUntil = e.quiescedAt.Add(pinRetryDelay)
+	}
+	return true
 }
 
 // isOnlyPinAmong reports whether the engine's model must stay awake, and nothing but these engines serves it.

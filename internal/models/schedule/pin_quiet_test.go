@@ -55,19 +55,26 @@ func TestPinServesAgainWhenARequestProvesLong(t *testing.T) {
 }
 
 // Whenever a long answer ends, the next is still too young to count as long.
-func TestPinWithOverlappingLongRequestsStaysOpen(t *testing.T) {
+func TestPinThatClosedInVainStaysOpen(t *testing.T) {
 	eachPinInTheWay(t, func(t *testing.T, w pinInTheWay) {
-		w.play(t, "ask a 10 then=21s; ask b 2; "+w.blocked)
+		w.play(t, "ask a 10; ask b 2; "+w.blocked+" then=21s")
 		for id := 10; id < 20; id += 2 {
 			log := w.play(t, fmt.Sprintf("ask a %d then=7s; over %d then=1s; ask a %d", id+2, id, id+1))
 			unittest.Contains(t, "at once", log, fmt.Sprintf("send %d to 1", id+1))
 			w.play(t, fmt.Sprintf("over %d then=10s", id+1))
 		}
 		log := w.play(t, "ask a 30; over 20")
-		for id := 30; id < 38; id++ { // The last of these find the pin closed.
+		for id := 30; id < 35; id++ { // The last of these find the pin closed.
 			log += w.play(t, fmt.Sprintf("wait for=5s; ask a %d then=5s; over %d", id+1, id))
 		}
-		unittest.Contains(t, "after a minute of short requests", log, w.end)
+		unittest.Contains(t, "at the next try", log, w.end)
+	})
+}
+
+func TestEarlierLongRequestDoesNotDelayARecall(t *testing.T) {
+	eachPinInTheWay(t, func(t *testing.T, w pinInTheWay) {
+		w.play(t, "ask a 1 then=1m; ask a 2; over 1 then=1s; ask b 9; "+w.blocked+" then=11s")
+		unittest.Contains(t, "after its short request", w.play(t, "ask a 3 then=1s; over 2 then=2s"), w.end)
 	})
 }
 
