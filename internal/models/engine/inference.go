@@ -77,13 +77,16 @@ func (k Kind) TryInference(ctx context.Context, c *Client, q Inference, name str
 }
 
 // needsOurKey reports whether an engine that refuses gpupool's key is of no use to clients. An unknown program may want a
-// header that they send. vLLM checks its key only under /v1, and its rerankers also answer outside that.
+// header that they send. vLLM checks its key only under /v1, and its rerankers and classifiers also answer outside that.
 func (k Kind) needsOurKey(ctx context.Context, c *Client, q Inference) bool {
 	if !k.IsKnown() || q.Route == chatRoute || q.Route == completionRoute {
 		return k.IsKnown()
 	}
-	_, err := c.do(ctx, http.MethodPost, "/rerank", smallestRequest("/rerank", q.Model))
-	return err != nil
+	return !slices.ContainsFunc([]string{"/rerank", "/classify"}, func(route string) bool {
+		// The engine has not told its model's name, and takes an empty one for that.
+		_, err := c.do(ctx, http.MethodPost, route, smallestRequest(route, ""))
+		return err == nil
+	})
 }
 
 // bestRoute returns the route that tells a model's kind, given one that has answered. Every chat model completes too.
@@ -113,7 +116,7 @@ func smallestRequest(route, model string) []byte {
 		request["messages"], request["max_tokens"] = []map[string]string{{"role": "user", "content": text}}, 1
 	case completionRoute:
 		request["prompt"], request["max_tokens"] = text, 1
-	case "/v1/embeddings":
+	case "/v1/embeddings", "/classify":
 		request["input"] = text
 	default:
 		request["query"], request["documents"] = text, []string{text}

@@ -28,7 +28,7 @@ func TestTryInference(t *testing.T) {
 		"one that used to chat": {anyCommand(), chatRoute, [4]int{500}, false, true},
 	} {
 		s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-			if r.URL.Path == "/rerank" {
+			if !strings.HasPrefix(r.URL.Path, "/v1") {
 				http.NotFound(w, r)
 				return
 			}
