@@ -3,6 +3,7 @@ package engine
 import (
 	"slices"
 
+	"github.com/gpupool/gpupool/internal/core/engine/booking"
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
@@ -26,31 +27,33 @@ func (en *env) isBatchJobPastIdleLimit(t *Task) bool {
 // isSparedBatchJob reports whether a job still runs only because nobody wants its GPUs. It can be parked at once.
 func (en *env) isSparedBatchJob(t *Task) bool {
 	due := t.idleDeadline()
-	return due != 0 && en.now >= due && t.isBatchJob() && en.parkable(t)
+	isDue := due != 0 && due == t.AnnouncedDeadlines.IdleDeadline && en.now >= max(due, en.recoveryGraceEnd)
+	return isDue && t.isBatchJob() && en.parkable(t) && t.FailedMoves == 0
 }
 
-// sparesBatchJob reports whether a job goes on past its idle limit. One that cannot be parked is ended all the same. The
-// exceptions are a job whose host is out of reach, and one that could have been parked when it was first spared.
+// sparesBatchJob reports whether a job goes on past its idle limit. One that cannot be parked is ended all the same, but
+// not merely because its host is out of reach, or because others have taken the host's memory since it was spared.
 func (ip *idlePolicy) sparesBatchJob(t *Task) bool {
 	if !t.isBatchJob() {
 		return false
 	}
 	wouldPark := ip.parkable(t) && t.FailedMoves == 0 || !ip.hostAt(t.lease.Parts[0].Host).Up
-	if wouldPark {
-		t.sparedIdleSince = t.idleSince()
+	if !wouldPark {
+		return t.sparedIdleSince == t.idleSince() && t.FailedMoves == 0
 	}
-	return t.sparedIdleSince == t.idleSince() && !ip.placer.othersWantGPUsOf(t)
+	t.sparedIdleSince = t.idleSince()
+	return !ip.placer.othersWantGPUsOf(t)
 }
 
 // reviewBatchJobs follows a scheduling cycle. It parks the jobs past their idle limit whose GPUs are now wanted, and
 // wakes one whose GPUs no longer are. It reports whether it did either, which calls for another cycle.
 func (ip *idlePolicy) reviewBatchJobs() (changed bool) {
 	for _, p := range ip.pools.all {
-		if !p.scheduled || p.queue.Len() == 0 && len(p.BorrowFrom) == 0 {
+		if len(ip.placer.bookings.All()) == 0 && (!p.scheduled || p.queue.Len() == 0 && len(p.BorrowFrom) == 0) {
 			continue
 		}
 		for _, t := range ip.idleTasksInReachOf(p) {
-			if ip.isSparedBatchJob(t) && ip.now >= ip.recoveryGraceEnd {
+			if ip.isSparedBatchJob(t) {
 				ip.enforceIdleLimit(t)
 				changed = changed || !ip.parkable(t)
 			}
@@ -59,13 +62,19 @@ func (ip *idlePolicy) reviewBatchJobs() (changed bool) {
 	var first *Task
 	for _, parked := range ip.leases.parkedTasksByGPU { // map order is irrelevant: the lowest ID is chosen
 		for _, t := range parked {
-			if (first == nil || t.ID < first.ID) && ip.mayResumeUnasked(t) {
+			if !ip.mayResumeUnasked(t) {
+				t.parkWasNeeded = true
+			} else if first == nil || t.ID < first.ID {
 				first = t
 			}
 		}
 	}
 	if first != nil {
-		first.sparedIdleSince = first.usageWindow().IdleSince() // It gets no new limit, or the next task would wait that out.
+		// It gets no new limit, which the next task would have to wait out. But a park that let nobody start would be repeated
+		// at once.
+		if first.parkWasNeeded {
+			first.sparedIdleSince = first.usageWindow().IdleSince()
+		}
 		ip.emit(WakeRequested{first.ID, "the scheduler, because no other task wants its GPUs"})
 	}
 	return changed || first != nil
@@ -96,13 +105,21 @@ func (ip *idlePolicy) mayResumeUnasked(t *Task) bool {
 		ip.placer.whyWakeForbidden(t).Code == "" && !ip.placer.othersWantGPUsOf(t)
 }
 
-// othersWantGPUsOf reports whether a queued task waits for GPUs like those that t holds, or held before it was parked.
+// othersWantGPUsOf reports whether a queued task waits for GPUs like those that t holds, or held before it was parked. A
+// booking of them counts too, because it would preempt t, which may be training by then.
 func (pl *placer) othersWantGPUsOf(t *Task) bool {
 	parts := t.lease.heldParts()
 	if t.IsParked() {
 		parts = t.lease.Parts[0].originalParts()
 	}
 	gpus := gpusOf(parts)
+	isInTheWay := func(b *booking.Entry) bool {
+		isItsGPU := func(g int) bool { return slices.Contains(gpus, g) }
+		return b.Tenant != t.Tenant() && slices.ContainsFunc(b.GPUs, isItsGPU) && pl.latestReleaseTime(t) > b.From
+	}
+	if slices.ContainsFunc(pl.bookings.All(), isInTheWay) {
+		return true
+	}
 	wants := func(queued *Task) bool {
 		if queued.IsParked() {
 			return !queued.PinnedToOriginalGPUs && queued.lease.Parts[0].Host == parts[0].Host ||

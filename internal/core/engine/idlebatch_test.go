@@ -10,7 +10,7 @@ import (
 // newBatchStory has a job that works on the CPU beside its only GPU, in a pool whose idle limit is two minutes.
 func newBatchStory(t *testing.T, onIdle work.IdleAction, gpus, submit string) notebookScenario {
 	s := notebookScenario{newStory(Config{Models: testModels}), t}
-	s.step(t, SetPools{[]work.Pool{{Name: "p", Mode: work.Dynamic, Booking: work.BookingRules{MaxDuration: time.Hour, MaxPerTenant: 1},
+	s.step(t, SetPools{[]work.Pool{{Name: "p", Mode: work.Dynamic, Booking: work.BookingRules{MaxDuration: time.Hour, MaxAdvance: 24 * time.Hour, MaxPerTenant: 1},
 		TimeLimits: []work.TimeLimit{{MaxIdle: 2 * time.Minute}}, Elastic: work.PoolElastic{
 			OnIdle: map[work.Class]work.IdleAction{work.Training: onIdle}, IdleTimeout: map[work.Class]time.Duration{work.Training: time.Minute}}}}})
 	s.play("tenant a", "tenant b", "hosts\nh0 gpus="+gpus+"xH100-80GB mem=512GiB", submit, "obey")
@@ -88,20 +88,40 @@ func TestBatchJobThatItsUserWakesGetsANewIdleLimit(t *testing.T) {
 	s.wantStates("within that limit", work.StateRunning, work.StateCancelled, work.Queued)
 }
 
-func TestSparedBatchJobIsNotEndedForNobody(t *testing.T) {
-	s := newBatchStory(t, work.IdleKeep, "1", "submit a gpus=1")
-	s.idle(3*time.Minute, true)
-	s.play("submit b gpus=0 mem=500GiB", "obey")
-	s.idle(3*time.Minute, true)
-	s.wantStates("when host memory is too short to park it", work.StateRunning, work.StateRunning)
+func TestSparedBatchJobOutlastsAShortageOfHostMemory(t *testing.T) {
+	s := newBatchStory(t, work.IdleKeep, "1", "submit a gpus=1 mem=1GiB")
+	sample := func(d time.Duration) {
+		for range d / (2 * time.Second) {
+			s.play("tick 2s", "used 1 0 for=2s mem=40000", "obey")
+		}
+	}
+	sample(3 * time.Minute)
+	s.play("submit b gpus=0 mem=300GiB", "submit b gpus=0 mem=180GiB", "submit b gpus=1 mem=1GiB", "obey")
+	sample(3 * time.Minute)
+	s.wantStates("while it cannot be parked", work.StateRunning, work.StateRunning, work.StateRunning, work.Queued)
+	s.play("cancel 2", "obey")
+	s.wantStates("once it can", work.Parked, work.StateCancelled, work.StateRunning, work.StateRunning)
 }
 
-func TestSparedBatchJobYieldsToABooking(t *testing.T) {
-	s := newBatchStory(t, work.IdleKeep, "1", "submit a gpus=1")
+func TestParkThatLetsNobodyStartIsNotRepeatedAtOnce(t *testing.T) {
+	s := newBatchStory(t, work.IdleKeep, "4", "submit a gpus=1")
+	s.play("tenant a limit=2", "submit a gpus=1", "submit a gpus=2", "obey")
 	s.idle(3*time.Minute, true)
-	s.step(t, Book{"b", "p", 1, s.now, time.Hour, "bob", true})
-	s.play("tick 1s", "obey")
-	s.wantStates("during the booking", work.Parked)
-	s.play("tick 61m", "obey")
-	s.wantStates("after it", work.StateRunning)
+	if parks := s.e.Task(1).Moves; parks != 1 {
+		t.Errorf("it was parked %d times", parks)
+	}
+}
+
+func TestBookingParksASparedBatchJobAtOnce(t *testing.T) {
+	for _, submit := range []string{"submit a gpus=1", "submit a gpus=1 no-preempt"} {
+		for _, in := range []time.Duration{0, 5 * time.Hour} {
+			s := newBatchStory(t, work.IdleKeep, "1", submit)
+			s.idle(3*time.Minute, true)
+			s.step(t, Book{"b", "p", 1, s.now.Add(in), time.Hour, "bob", true})
+			s.play("obey", "tick 1s", "obey")
+			s.wantStates("once its GPU is booked", work.Parked)
+			s.play("unbook 1", "obey")
+			s.wantStates("without the booking", work.StateRunning)
+		}
+	}
 }

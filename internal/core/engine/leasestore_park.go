@@ -32,7 +32,7 @@ func (ls *leaseStore) applyParkOrResize(f Fact) {
 		t := l.task
 		t.LastMovedAt = ls.now
 		t.Moves++
-		t.sparedIdleSince = 0
+		t.sparedIdleSince, t.parkWasNeeded = 0, false
 		ls.pools.clearUtilisationKeepMemory(t)
 	case Suspended:
 		l, p := ls.mustPart(f.Owner)
