@@ -62,19 +62,13 @@ func (ip *idlePolicy) reviewBatchJobs() (changed bool) {
 	var first *Task
 	for _, parked := range ip.leases.parkedTasksByGPU { // map order is irrelevant: the lowest ID is chosen
 		for _, t := range parked {
-			if !ip.mayResumeUnasked(t) {
-				t.parkWasNeeded = true
-			} else if first == nil || t.ID < first.ID {
+			if (first == nil || t.ID < first.ID) && ip.mayResumeUnasked(t) {
 				first = t
 			}
 		}
 	}
 	if first != nil {
-		// It gets no new limit, which the next task would have to wait out. But a park that let nobody start would be repeated
-		// at once.
-		if first.parkWasNeeded {
-			first.sparedIdleSince = first.usageWindow().IdleSince()
-		}
+		first.sparedIdleSince = first.usageWindow().IdleSince() // It gets no new limit, or the next task would wait that out.
 		ip.emit(WakeRequested{first.ID, "the scheduler, because no other task wants its GPUs"})
 	}
 	return changed || first != nil
@@ -127,7 +121,8 @@ func (pl *placer) othersWantGPUsOf(t *Task) bool {
 		}
 		for _, g := range pl.suitableGPUs(t.pool, queued.request()) {
 			if slices.Contains(gpus, g.Number) {
-				return pl.lacksGPUs(queued) || !t.IsParked() && pl.waitsForQuotaOf(t, queued)
+				// Whatever parks t must also keep it parked, or it would be parked and woken in turn.
+				return pl.lacksGPUs(queued) || pl.waitsForQuotaOf(t, queued) || t.IsParked() && pl.mayStartOnGPUs(queued)
 			}
 		}
 		return false
@@ -138,12 +133,12 @@ func (pl *placer) othersWantGPUsOf(t *Task) bool {
 	})
 }
 
-// waitsForQuotaOf reports whether a queued task waits at a limit towards which the GPUs of a running one may count.
-func (pl *placer) waitsForQuotaOf(running, queued *Task) bool {
+// waitsForQuotaOf reports whether a queued task waits at a limit towards which the GPUs of t may count.
+func (pl *placer) waitsForQuotaOf(t, queued *Task) bool {
 	if queued.request().NeedsNoGPU() {
 		return false
 	}
 	_, overLimit := pl.quota.OverLimitGPUs(queued.Tenant(), pl.minMilli(queued))
-	return queued.Tenant() == running.Tenant() && overLimit.Code != "" ||
+	return queued.Tenant() == t.Tenant() && overLimit.Code != "" ||
 		pl.whyBlocked(queued).Code == work.WaitGuarantee || pl.blockedByLatencyReserve(queued)
 }

@@ -13,7 +13,7 @@ func newBatchStory(t *testing.T, onIdle work.IdleAction, gpus, submit string) no
 	s.step(t, SetPools{[]work.Pool{{Name: "p", Mode: work.Dynamic, Booking: work.BookingRules{MaxDuration: time.Hour, MaxAdvance: 24 * time.Hour, MaxPerTenant: 1},
 		TimeLimits: []work.TimeLimit{{MaxIdle: 2 * time.Minute}}, Elastic: work.PoolElastic{
 			OnIdle: map[work.Class]work.IdleAction{work.Training: onIdle}, IdleTimeout: map[work.Class]time.Duration{work.Training: time.Minute}}}}})
-	s.play("tenant a", "tenant b", "hosts\nh0 gpus="+gpus+"xH100-80GB mem=512GiB", submit, "obey")
+	s.play("tenant a", "tenant b", "hosts\nh0 gpus="+gpus+"xH100-80GB cpu=64 mem=512GiB", submit, "obey")
 	return s
 }
 
@@ -89,26 +89,34 @@ func TestBatchJobThatItsUserWakesGetsANewIdleLimit(t *testing.T) {
 }
 
 func TestSparedBatchJobOutlastsAShortageOfHostMemory(t *testing.T) {
-	s := newBatchStory(t, work.IdleKeep, "1", "submit a gpus=1 mem=1GiB")
+	s := newBatchStory(t, work.IdleKeep, "1", "submit a gpus=1 cpu=1 mem=1GiB")
 	sample := func(d time.Duration) {
 		for range d / (2 * time.Second) {
 			s.play("tick 2s", "used 1 0 for=2s mem=40000", "obey")
 		}
 	}
 	sample(3 * time.Minute)
-	s.play("submit b gpus=0 mem=300GiB", "submit b gpus=0 mem=180GiB", "submit b gpus=1 mem=1GiB", "obey")
+	s.play("submit b gpus=0 mem=300GiB", "submit b gpus=0 mem=180GiB", "submit b gpus=1 cpu=1 mem=1GiB", "obey")
 	sample(3 * time.Minute)
 	s.wantStates("while it cannot be parked", work.StateRunning, work.StateRunning, work.StateRunning, work.Queued)
 	s.play("cancel 2", "obey")
 	s.wantStates("once it can", work.Parked, work.StateCancelled, work.StateRunning, work.StateRunning)
 }
 
-func TestParkThatLetsNobodyStartIsNotRepeatedAtOnce(t *testing.T) {
-	s := newBatchStory(t, work.IdleKeep, "4", "submit a gpus=1")
-	s.play("tenant a limit=2", "submit a gpus=1", "submit a gpus=2", "obey")
-	s.idle(3*time.Minute, true)
-	if parks := s.e.Task(1).Moves; parks != 1 {
-		t.Errorf("it was parked %d times", parks)
+func TestParkThatLetsNobodyStartIsNotRepeated(t *testing.T) {
+	for gpus, waitsForMore := range map[string][]string{
+		"4": {"tenant a limit=2", "submit a gpus=1", "submit a gpus=2"},
+		"1": {"submit b gpus=0 cpu=40", "submit b gpus=1 cpu=40 mem=1GiB"},
+	} {
+		s := newBatchStory(t, work.IdleKeep, gpus, "submit a gpus=1 cpu=1 mem=1GiB")
+		s.play(append(waitsForMore, "obey")...)
+		s.idle(10*time.Minute, true)
+		s.wantStates(waitsForMore[0], work.Parked, work.StateRunning, work.Queued)
+		if parks := s.e.Task(1).Moves; parks != 1 {
+			t.Errorf("%s: it was parked %d times", waitsForMore[0], parks)
+		}
+		s.play("cancel 3", "obey")
+		s.wantStates("once that task is gone", work.StateRunning)
 	}
 }
 

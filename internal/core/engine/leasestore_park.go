@@ -32,7 +32,7 @@ func (ls *leaseStore) applyParkOrResize(f Fact) {
 		t := l.task
 		t.LastMovedAt = ls.now
 		t.Moves++
-		t.sparedIdleSince, t.parkWasNeeded = 0, false
+		t.sparedIdleSince = 0
 		ls.pools.clearUtilisationKeepMemory(t)
 	case Suspended:
 		l, p := ls.mustPart(f.Owner)
