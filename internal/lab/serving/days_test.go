@@ -4,9 +4,7 @@ import (
 	"fmt"
 	"math"
 	"math/rand/v2"
-	"os"
 	"slices"
-	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -133,15 +131,12 @@ func drawWithOpponent(rng *rand.Rand, seed uint64, o Objectives) (d drawnDays, b
 func TestNeverWorseOverDays(t *testing.T) {
 	t.Parallel()
 	hosttest.Long(t)
-	first, _ := strconv.ParseUint(os.Getenv("GPUPOOL_SEED"), 10, 64)
-	n, err := strconv.Atoi(os.Getenv("GPUPOOL_RUNS"))
-	if err != nil {
-		n = 40
-	}
+	seeds := drawnSeeds(t, 40)
+	n := len(seeds)
 	o := Objectives{TTFT: teamObjectives.TTFT, ITL: teamObjectives.ITL}
 	var losses []float64
 	var swapping, redrawn, knownLosses, overcommitted int
-	for seed := first; len(losses) < n; seed++ {
+	for _, seed := range seeds {
 		rng := rand.New(rand.NewPCG(seed, 54))
 		d, best, mustSwap, others := drawWithOpponent(rng, seed, o)
 		p := d.pool(rng, o)
@@ -175,5 +170,5 @@ func TestNeverWorseOverDays(t *testing.T) {
 		within, n, better, 100*losses[n-1], swapping, redrawn)
 	exemptions.UsePercent(t, "days-losers", n-within-knownLosses, n)
 	exemptions.Use(t, "days-worst-loss", 100*losses[n-1])
-	exemptions.Use(t, "overcommits-with-wrong-sizes", overcommitted)
+	useCounted(t, "overcommits-with-wrong-sizes", overcommitted)
 }

@@ -3,9 +3,7 @@ package serving
 import (
 	"math"
 	"math/rand/v2"
-	"os"
 	"slices"
-	"strconv"
 	"testing"
 	"time"
 
@@ -76,9 +74,10 @@ func TestNeverWorseThanStatic(t *testing.T) {
 		n = 200
 		hosttest.Long(t)
 	}
-	first, _ := strconv.ParseUint(os.Getenv("GPUPOOL_SEED"), 10, 64)
+	seeds := drawnSeeds(t, n)
+	n = len(seeds)
 	var losses []float64
-	for seed := first; len(losses) < n; seed++ {
+	for _, seed := range seeds {
 		d, static := drawServable(seed)
 		s, violation := serve(t, d, seed)
 		judge(t, seed, violations(violation, moreFailures(s.Failed, static.Failed)), d)

@@ -4,9 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"maps"
-	"os"
 	"slices"
-	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -238,25 +236,23 @@ func (w *fullPoolWatch) verdict() string {
 }
 
 // TestFullPool drains, loses and upgrades the models' workers while jobs queue for every GPU. GPUPOOL_SEED and
-// GPUPOOL_DRAWS select other draws.
+// GPUPOOL_RUNS select other draws.
 func TestFullPool(t *testing.T) {
 	t.Parallel()
 	draws := 8
 	if !testing.Short() {
 		draws = hosttest.Scaled(t, 200)
 	}
-	first, _ := strconv.ParseUint(os.Getenv("GPUPOOL_SEED"), 10, 64)
-	chosen, _ := strconv.Atoi(os.Getenv("GPUPOOL_DRAWS"))
 	met := map[string]int{}
-	for i := range uint64(cmp.Or(chosen, draws)) {
-		w := watchFullPool(drawFullPool(first+i), met)
+	for _, seed := range drawnSeeds(t, draws) {
+		w := watchFullPool(drawFullPool(seed), met)
 		w.run()
-		judge(t, first+i, w.verdict(), w.story)
+		judge(t, seed, w.verdict(), w.story)
 	}
 	for _, what := range slices.Sorted(maps.Keys(met)) {
 		t.Logf("%5d %s", met[what], what)
 	}
-	exemptions.Use(t, "guarantee-before-successor", met["exempt: a guarantee went before a successor"])
+	useCounted(t, "guarantee-before-successor", met["exempt: a guarantee went before a successor"])
 }
 
 // holdsAwake reports whether GPUs with so much free memory can have all of some models awake.
@@ -283,26 +279,28 @@ func TestSpareGPUIsTakenBackByAMove(t *testing.T) {
 		draws = hosttest.Scaled(t, 100)
 	}
 	judged, lateWithoutRoom := 0, 0
-	for seed := range uint64(draws) {
+	seeds := drawnSeeds(t, draws)
+	for _, seed := range seeds {
 		f, before := drawSpareGPUs(seed), 0
 		f.after(firstJobAt, func() { before = len(f.workers) })
 		f.run()
 		late := slices.DeleteFunc(f.requests, func(r *request) bool {
 			return r.At < firstJobAt || r.generated > 0 && r.client.First <= teamObjectives.TTFT
 		})
+		var violation error
 		switch left := slices.Repeat([]int64{cost.Usable(f.costs.deviceMiB())}, len(f.workers)); {
 		case len(left) >= before:
 		case !f.holdsAwake(f.traffic.Models, left):
 			lateWithoutRoom += min(len(late), 1)
 		case len(late) > 0:
-			exemptions.Judge(t, seed, fmt.Errorf("%d first tokens were late, from %d workers to %d: %s", len(late), before, len(left), f.story))
+			violation = fmt.Errorf("%d first tokens were late, from %d workers to %d: %s", len(late), before, len(left), f.story)
 		default:
-			exemptions.Judge(t, seed, nil)
 			judged++
 		}
+		exemptions.Judge(t, seed, violation)
 	}
-	t.Logf("%d of %d draws left room for all models and were in time", judged, draws)
-	exemptions.Use(t, "late-without-room", lateWithoutRoom)
+	t.Logf("%d of %d draws left room for all models and were in time", judged, len(seeds))
+	useCounted(t, "late-without-room", lateWithoutRoom)
 	if judged == 0 {
 		t.Error("no job took a GPU that the models could spare")
 	}

@@ -73,12 +73,12 @@ func (r row) measure(t *testing.T, seed uint64) result {
 		t.Errorf("want at most %g GPUs, %.0f %% good for the worst kind, and no failure", goal.gpus, 100*goal.worstKind)
 	}
 	if r.Target < GoodputGoal {
-		exemptions.Use(t, "targets-below-95", 100*max(GoodputGoal-s.ClientSLO.Good, 0))
+		useCounted(t, "targets-below-95", 100*max(GoodputGoal-s.ClientSLO.Good, 0))
 	}
 	if goal, ok := autoscaledGoals()[r.Name]; !ok {
-		exemptions.Use(t, "failures-on-owned-gpus", s.Failed)
+		useCounted(t, "failures-on-owned-gpus", s.Failed)
 	} else if goal.worstKind < GoodputGoal {
-		exemptions.Use(t, "worst-kinds-below-95", 100*max(GoodputGoal-s.WorstKindGood, 0))
+		useCounted(t, "worst-kinds-below-95", 100*max(GoodputGoal-s.WorstKindGood, 0))
 	}
 	return got
 }

@@ -3,9 +3,7 @@ package serving
 import (
 	"cmp"
 	"fmt"
-	"os"
 	"slices"
-	"strconv"
 	"testing"
 	"time"
 
@@ -33,6 +31,8 @@ type settingsRun struct {
 	shutOut    map[*request]bool
 	stoppedFor map[string]work.Time // when an engine last ended for a model
 	jobStarted work.Time
+
+	failedAmidAnswers, failedBesideLongAnswer int // requests that checkServed has excused
 }
 
 func newSettingsRun(d *settingsDraw) *settingsRun {
@@ -140,14 +140,20 @@ func (r *settingsRun) checkServed(model int, from work.Time, yieldsToJob bool) s
 		}
 		next, _ := slices.BinarySearch(answers, req.arrival)
 		answersOthers := next < len(answers) && answers[next] <= r.endOf(req).Add(time.Minute) && !r.shutOut[req]
-		if req.generated > 0 || answersOthers || yieldsToJob && r.metJob(req) || r.metLongAnswer(req) {
-			failingSince = 0
+		switch {
+		case req.generated > 0 || yieldsToJob && r.metJob(req):
+		case r.metLongAnswer(req):
+			r.failedBesideLongAnswer++
+		case answersOthers:
+			r.failedAmidAnswers++
+		default:
+			failingSince = cmp.Or(failingSince, req.arrival)
+			if r.definitions[model].QueueTimeout == 0 || req.arrival.Sub(failingSince) > ClientTimeout {
+				return fmt.Sprintf("a model that fits was not served: %d at %s", model, sinceTraffic(failingSince))
+			}
 			continue
 		}
-		failingSince = cmp.Or(failingSince, req.arrival)
-		if r.definitions[model].QueueTimeout == 0 || req.arrival.Sub(failingSince) > ClientTimeout {
-			return fmt.Sprintf("a model that fits was not served: %d at %s", model, sinceTraffic(failingSince))
-		}
+		failingSince = 0
 	}
 	return ""
 }
@@ -223,12 +229,9 @@ func TestSettingsCompose(t *testing.T) {
 		n = 300
 		hosttest.Long(t)
 	}
-	first, _ := strconv.ParseUint(os.Getenv("GPUPOOL_SEED"), 10, 64)
-	if runs, err := strconv.Atoi(os.Getenv("GPUPOOL_RUNS")); err == nil {
-		n = runs
-	}
-	counts := map[string]int{}
-	for seed := first; seed < first+uint64(n); seed++ {
+	seeds, counts := drawnSeeds(t, n), map[string]int{}
+	var amidAnswers, besideLongAnswers int
+	for _, seed := range seeds {
 		d := drawSettings(seed)
 		r := newSettingsRun(d)
 		judge(t, seed, r.violation(), d)
@@ -244,6 +247,9 @@ func TestSettingsCompose(t *testing.T) {
 		}
 		counts["requests"] += len(r.requests)
 		counts["good"] += r.good
+		amidAnswers, besideLongAnswers = amidAnswers+r.failedAmidAnswers, besideLongAnswers+r.failedBesideLongAnswer
 	}
-	t.Logf("%d draws: %v", n, counts)
+	t.Logf("%d draws: %v", len(seeds), counts)
+	useCounted(t, "failures-amid-answers", amidAnswers)
+	useCounted(t, "failures-beside-long-answers", besideLongAnswers)
 }
