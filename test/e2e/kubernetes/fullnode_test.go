@@ -88,7 +88,8 @@ func TestKubernetesServerOnFullNode(t *testing.T) {
 
 	t.Log("already terminating when the server stops")
 	early := c.fillNode("early")
-	c.kubectl("-n", "research", "delete", "pods", "--field-selector", "status.phase=Running", "--wait=false")
+	// The kubelet may not have reported yet that they run.
+	c.kubectl("-n", "research", "delete", "pods", "-l", "job-name in ("+strings.Join(early.jobs, ",")+")", "--wait=false")
 	c.resizeServer(early.nearlyAllCPUs(), early.letPodsEnd)
 	c.resizeServer("100m", func() {})
 	early.checkFinished()
