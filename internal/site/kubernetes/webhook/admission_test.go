@@ -227,14 +227,20 @@ func TestKubernetesAdmission(t *testing.T) {
 		t.Errorf("while the webhook is down, a Job gets %s", got)
 	}
 
-	c.createJobPods()
-	c.checkPodEnds("refused", "counted")
+	c.StopComponent(controlplane.Controller, syscall.SIGKILL) // The Job controller would remove the pods' finalizers.
+	c.createJobPods("webhook-")
+	c.checkPodEnds("webhook-", "refused", "counted")
 
 	first, all := c.lead(), inputs()
 	byWebhook := c.admitAll(all)
-	c.checkPodEnds("rerun", "rerun")
+	c.checkPodEnds("webhook-", "rerun", "rerun")
 	before := c.call(http.MethodGet, secret, nil)
 	first.Close()
+	for name, want := range map[string]bool{"deleted": false, "live": true, "opted-out": true} {
+		if got := strings.Contains(c.call(http.MethodGet, jobPods+"webhook-"+name, nil), `"`+jobFinalizer); got != want {
+			t.Errorf("after the server has stopped, the %s pod is tracked: %t", name, got)
+		}
+	}
 	c.await("500")
 	second := c.lead()
 	c.await(gate)
@@ -256,29 +262,32 @@ func TestKubernetesAdmission(t *testing.T) {
 	if diff := cmp.Diff(byWebhook, c.admitAll(all)); diff != "" {
 		t.Errorf("-webhook +policy:\n%s", diff)
 	}
-	c.checkPodEnds("rerun", "rerun")
+	c.createJobPods("policy-")
+	c.checkPodEnds("policy-", "rerun", "rerun")
 }
 
-const jobFinalizer = "batch.kubernetes.io/job-tracking"
+const (
+	jobFinalizer = "batch.kubernetes.io/job-tracking"
+	jobPods      = "/api/v1/namespaces/research/pods/"
+)
 
-// createJobPods creates the pods of checkPodEnds. The Job controller is stopped, because it would remove their finalizers.
-func (c *cluster) createJobPods() {
-	c.StopComponent(controlplane.Controller, syscall.SIGKILL)
+// createJobPods creates the pods of checkPodEnds.
+func (c *cluster) createJobPods(prefix string) {
 	for _, name := range []string{"live", "deleted", "opted-out"} {
 		labels := object{"gpupool.dev/rerun": fmt.Sprint(name != "opted-out")}
 		c.must(c.Create(c.ctx, object{
 			"apiVersion": "v1", "kind": "Pod", "spec": object{"containers": []object{{"name": "a", "image": "x"}}},
-			"metadata": object{"name": name, "namespace": "research", "labels": labels, "finalizers": []string{"a.example/b", jobFinalizer}},
+			"metadata": object{"name": prefix + name, "namespace": "research", "labels": labels, "finalizers": []string{"a.example/b", jobFinalizer}},
 		}))
 		if name != "live" {
-			c.call(http.MethodDelete, "/api/v1/namespaces/research/pods/"+name, nil)
+			c.call(http.MethodDelete, jobPods+prefix+name, nil)
 		}
 	}
 }
 
 // checkPodEnds checks what becomes of a deleted pod that exits with 0, and of one that fails by a disruption. No other
 // write of a status may be changed or refused.
-func (c *cluster) checkPodEnds(unfinished, disrupted string) {
+func (c *cluster) checkPodEnds(prefix, unfinished, disrupted string) {
 	c.t.Helper()
 	for _, x := range []struct{ pod, phase, disruption, want string }{
 		{"deleted", "Succeeded", "False", unfinished},
@@ -288,7 +297,7 @@ func (c *cluster) checkPodEnds(unfinished, disrupted string) {
 		{"live", "Succeeded", "True", "counted"},
 		{"opted-out", "Succeeded", "True", "counted"},
 	} {
-		path := "/api/v1/namespaces/research/pods/" + x.pod + "/status"
+		path := jobPods + prefix + x.pod + "/status"
 		var p, written object
 		c.must(json.Unmarshal([]byte(c.call(http.MethodGet, path, nil)), &p))
 		p["status"].(object)["phase"] = x.phase
