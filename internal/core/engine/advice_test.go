@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/gpupool/gpupool/internal/core/engine/timer"
 	"github.com/gpupool/gpupool/internal/core/gpu"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/core/work/remedy"
@@ -90,6 +91,12 @@ func (a advisedPool) copyOf(state []byte) *harness {
 		a.t.Fatal(err)
 	}
 	e.recoveryGraceEnd = 0
+	for _, t := range a.e.Tasks() { // A snapshot lacks the time of the next search for victims, so all would be due at once.
+		if t.inQueue && t.nextPreemptAt > a.now {
+			e.tasks[t.ID].nextPreemptAt = t.nextPreemptAt
+			e.timers.Add(t.nextPreemptAt, timer.Preempt, work.Owner{Task: t.ID})
+		}
+	}
 	return &harness{e: e, now: a.now, runs: maps.Clone(a.runs), ends: maps.Clone(a.ends), started: map[work.TaskID]work.Time{}}
 }
 
@@ -196,7 +203,7 @@ func (a advisedPool) tryGuarantee(state []byte) {
 	}
 	a.met["remedy: "+string(remedy.GuaranteeModels)]++
 	m.step(SetTenant{work.Tenant{Name: work.ModelsTenant, GuaranteeGPUs: float64(jobs.AdvisedGPUs)}})
-	if m.pass(jobs.GuaranteeBy); worker.StartedAt == 0 {
+	if m.pass(jobs.GuaranteeBy + 1); worker.StartedAt == 0 { // pass stops short of what happens at the instant that it is given.
 		a.t.Errorf("seed %d at %s: a guarantee was to start a worker by %s: %s", a.seed, a.now.Text(), jobs.GuaranteeBy.Text(), m.e.StateReason(worker).Msg)
 	}
 }
