@@ -136,7 +136,11 @@ func (t *Task) canCompute() bool {
 // reclassify calls addSample to update the task's usage window, and records the new classification if it has changed.
 func (ip *idlePolicy) reclassify(t *Task, addSample func(elastic.Thresholds)) {
 	thresholds := elastic.ThresholdsOf(t.pool.Elastic)
+	wasSpared := ip.wasSparedBeforeRestart(t)
 	addSample(thresholds)
+	if wasSpared { // The restart begins a new idle period, unless this sample is busy.
+		t.sparedIdleSince = t.usageWindow().IdleSince()
+	}
 	if u := thresholds.Classify(t.usageWindow(), ip.now, t.Utilisation); u.Changed(t.Utilisation) {
 		ip.setUtilisation(t, u)
 	}

@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/gpupool/gpupool/internal/core/engine/booking"
+	"github.com/gpupool/gpupool/internal/core/engine/quota"
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
@@ -42,7 +43,16 @@ func (ip *idlePolicy) sparesBatchJob(t *Task) bool {
 		return t.sparedIdleSince == t.idleSince() && t.FailedMoves == 0
 	}
 	t.sparedIdleSince = t.idleSince()
-	return !ip.placer.othersWantGPUsOf(t)
+	t.parkedFor = ip.placer.taskThatWantsGPUsOf(t)
+	return t.parkedFor == 0 && !ip.placer.othersBookedGPUsOf(t)
+}
+
+// wasSparedBeforeRestart reports whether a job that has no samples yet was idle when the server stopped, and had gone on
+// past an idle limit.
+func (en *env) wasSparedBeforeRestart(t *Task) bool {
+	announced := t.AnnouncedDeadlines.IdleDeadline
+	return t.usageWindow().LastSampleAt() == 0 && t.IsIdle() && announced != 0 && announced <= en.now &&
+		t.isBatchJob() && en.parkableGivenMemory(t)
 }
 
 // reviewBatchJobs follows a scheduling cycle. It parks the jobs past their idle limit whose GPUs are now wanted, and
@@ -90,30 +100,41 @@ func (ip *idlePolicy) mayResumeUnasked(t *Task) bool {
 	if !t.lease.Claim.ResumesWhenFree || t.WakeRequested || t.lease.Closing {
 		return false
 	}
+	// The park may have changed what that task seems to wait for. If it still waits, it would have t parked again at once.
+	if cause := ip.tasks[t.parkedFor]; cause != nil && cause.inQueue {
+		return false
+	}
 	isClaimedByOther := func(other *Task) bool { return other != t && other.wantsItsGPUs() }
 	isTaken := func(g int) bool {
 		return !ip.gpuAt(g).IsUnallocated() || !ip.placer.inService(ip.gpuAt(g)) ||
 			slices.ContainsFunc(ip.leases.parkedTasksByGPU[g], isClaimedByOther) || slices.Contains(ip.placer.excludedGPUs(t), g)
 	}
 	return !anyGPU(t.lease.Parts[0].originalParts(), isTaken) &&
-		ip.placer.whyWakeForbidden(t).Code == "" && !ip.placer.othersWantGPUsOf(t)
+		ip.placer.whyWakeForbidden(t).Code == "" && !ip.placer.othersBookedGPUsOf(t) && ip.placer.taskThatWantsGPUsOf(t) == 0
 }
 
-// othersWantGPUsOf reports whether a queued task waits for GPUs like those that t holds, or held before it was parked. A
-// booking of them counts too, because it would preempt t, which may be training by then.
-func (pl *placer) othersWantGPUsOf(t *Task) bool {
-	parts := t.lease.heldParts()
+// partsHeldOrParkedFrom lists what a task holds, or held before it was parked.
+func (t *Task) partsHeldOrParkedFrom() []work.Part {
 	if t.IsParked() {
-		parts = t.lease.Parts[0].originalParts()
+		return t.lease.Parts[0].originalParts()
 	}
-	gpus := gpusOf(parts)
+	return t.lease.heldParts()
+}
+
+// othersBookedGPUsOf reports whether a booking would preempt t, which may be training by then.
+func (pl *placer) othersBookedGPUsOf(t *Task) bool {
+	gpus := gpusOf(t.partsHeldOrParkedFrom())
 	isInTheWay := func(b *booking.Entry) bool {
 		isItsGPU := func(g int) bool { return slices.Contains(gpus, g) }
 		return b.Tenant != t.Tenant() && slices.ContainsFunc(b.GPUs, isItsGPU) && pl.latestReleaseTime(t) > b.From
 	}
-	if slices.ContainsFunc(pl.bookings.All(), isInTheWay) {
-		return true
-	}
+	return slices.ContainsFunc(pl.bookings.All(), isInTheWay)
+}
+
+// taskThatWantsGPUsOf returns a queued task that waits for GPUs like those of t, or 0.
+func (pl *placer) taskThatWantsGPUsOf(t *Task) work.TaskID {
+	parts := t.partsHeldOrParkedFrom()
+	gpus := gpusOf(parts)
 	wants := func(queued *Task) bool {
 		if queued.IsParked() {
 			return !queued.PinnedToOriginalGPUs && queued.lease.Parts[0].Host == parts[0].Host ||
@@ -121,21 +142,29 @@ func (pl *placer) othersWantGPUsOf(t *Task) bool {
 		}
 		for _, g := range pl.suitableGPUs(t.pool, queued.request()) {
 			if slices.Contains(gpus, g.Number) {
-				// Whatever parks t must also keep it parked, or it would be parked and woken in turn.
+				// The GPUs of a parked job are free, so a task that would lack them now waits for something else.
 				return pl.lacksGPUs(queued) || pl.waitsForQuotaOf(t, queued) || t.IsParked() && pl.mayStartOnGPUs(queued)
 			}
 		}
 		return false
 	}
-	return slices.ContainsFunc(pl.pools.all, func(p *pool) bool {
-		mayUseThem := p == t.pool || p.backlogged() && slices.Contains(p.BorrowFrom, t.pool.Name)
-		return mayUseThem && slices.ContainsFunc(pl.pools.subQueueHeads(p), wants)
-	})
+	for _, p := range pl.pools.all {
+		if mayUseThem := p == t.pool || p.backlogged() && slices.Contains(p.BorrowFrom, t.pool.Name); !mayUseThem {
+			continue
+		}
+		for _, queued := range pl.pools.subQueueHeads(p) {
+			if wants(queued) {
+				return queued.ID
+			}
+		}
+	}
+	return 0
 }
 
 // waitsForQuotaOf reports whether a queued task waits at a limit towards which the GPUs of t may count.
 func (pl *placer) waitsForQuotaOf(t, queued *Task) bool {
-	if queued.request().NeedsNoGPU() {
+	// A parked task still counts towards max_running, so parking cannot help a task that waits at that limit too.
+	if queued.request().NeedsNoGPU() || pl.quota.WhyOverLimit(queued.Tenant(), quota.Usage{Running: 1}).Code != "" {
 		return false
 	}
 	_, overLimit := pl.quota.OverLimitGPUs(queued.Tenant(), pl.minMilli(queued))

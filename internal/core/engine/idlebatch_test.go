@@ -1,6 +1,8 @@
 package engine
 
 import (
+	"fmt"
+	"math/rand/v2"
 	"testing"
 	"time"
 
@@ -52,6 +54,15 @@ func TestIdleLimitFreesQuotaForTheOwnersJob(t *testing.T) {
 	s.wantStates("when the quota is free", work.StateRunning)
 }
 
+func TestIdleLimitParksNoJobForOneThatWaitsForItsEnd(t *testing.T) {
+	s := newBatchStory(t, work.IdleKeep, "2", "submit a gpus=1")
+	s.play("tenant a limit=1 max-running=1", "submit a gpus=1", "obey")
+	s.idle(3*time.Minute, true)
+	s.wantStates("at the idle limit", work.StateRunning, work.Queued)
+	s.play("tenant a limit=1 max-running=2", "obey")
+	s.wantStates("once parking helps", work.Parked, work.StateRunning)
+}
+
 func TestIdleLimitStillEndsAndHandParkingStays(t *testing.T) {
 	s := newBatchStory(t, work.IdleKeep, "1", "submit a gpus=1/2")
 	s.idle(3*time.Minute, true)
@@ -99,8 +110,58 @@ func TestSparedBatchJobOutlastsAShortageOfHostMemory(t *testing.T) {
 	s.play("submit b gpus=0 mem=300GiB", "submit b gpus=0 mem=180GiB", "submit b gpus=1 cpu=1 mem=1GiB", "obey")
 	sample(3 * time.Minute)
 	s.wantStates("while it cannot be parked", work.StateRunning, work.StateRunning, work.StateRunning, work.Queued)
+	for _, d := range []time.Duration{time.Minute, 10 * time.Minute} {
+		s.play("restore", "obey")
+		sample(d)
+	}
+	s.wantStates("after two restarts", work.StateRunning, work.StateRunning, work.StateRunning, work.Queued)
 	s.play("cancel 2", "obey")
 	s.wantStates("once it can", work.Parked, work.StateCancelled, work.StateRunning, work.StateRunning)
+}
+
+func TestRestartSparesNoJobThatCanNeverBeParked(t *testing.T) {
+	s := newBatchStory(t, work.IdleKeep, "1", "submit a gpus=1/2")
+	s.idle(110*time.Second, true)
+	s.play("restore", "tick 20s", "obey")
+	s.idle(10*time.Minute, true)
+	s.wantStates("at its new limit", work.StateCancelled)
+}
+
+// TestStillPoolParksABatchJobOnce draws the reasons for which tasks wait, several at a time. Nothing ends, so the job has
+// no reason to move twice.
+func TestStillPoolParksABatchJobOnce(t *testing.T) {
+	parked := 0
+	for seed := range uint64(400) {
+		r := rand.New(rand.NewPCG(seed, 127))
+		gpus := 2 + r.IntN(3)
+		s := newBatchStory(t, work.IdleKeep, fmt.Sprint(gpus), "submit a gpus=1 cpu=1 mem=1GiB")
+		p := s.e.pools.all[0].Pool
+		p.LatencyReserveGPUs = pickOf(r, 0.0, 0, 1)
+		s.step(t, SetPools{[]work.Pool{p}})
+		var story []string
+		for _, tenant := range []string{"a", "b"} {
+			story = append(story, "tenant "+tenant+pickOf(r, "", " limit=2", " limit=2 max-running=1", " limit=1", " guarantee=1"))
+		}
+		for range 1 + r.IntN(4) {
+			story = append(story, fmt.Sprintf("submit %s gpus=%d cpu=%d mem=1GiB%s",
+				pickOf(r, "a", "b"), 1+r.IntN(2), pickOf(r, 1, 1, 40), pickOf(r, "", "", " no-preempt")))
+		}
+		if r.IntN(2) == 0 {
+			story = append(story, fmt.Sprint("cordon ", gpus-1))
+		}
+		s.play(append(story, "obey")...)
+		for range 9 {
+			s.play("tick 20s", "used 1 0 for=20s", "obey")
+		}
+		parks := s.e.Task(1).Moves
+		parked += min(parks, 1)
+		if parks > 1 {
+			t.Errorf("seed %d: it was parked %d times, with %g of %d GPUs reserved, after %q", seed, parks, p.LatencyReserveGPUs, gpus, story)
+		}
+	}
+	if parked < 100 {
+		t.Errorf("only %d draws parked the job", parked)
+	}
 }
 
 func TestParkThatLetsNobodyStartIsNotRepeated(t *testing.T) {

@@ -61,6 +61,7 @@ func (ls *leaseStore) applyParkOrResize(f Fact) {
 		l.task.WakeRequested = false
 		l.task.OriginalSlices = nil
 		ls.pools.clearUtilisation(l.task)
+		l.task.parkedFor = 0
 		if l.task.sparedIdleSince == 0 { // Somebody asked for it, so its idle time begins again.
 			l.task.window = nil
 		}
