@@ -233,19 +233,9 @@ func (en *env) restartCost(t *Task) (int64, elastic.Cost) {
 	return t.gpuTime(x.Total() + lost), x
 }
 
-// parkable reports whether a running task can be suspended now. That copies its GPU memory to the host, so it must fit
-// there, unless the host's memory size is unknown.
+// parkable reports whether a running task can be suspended. Gangs cannot, because their members wait for each other.
+// Fractional GPUs cannot, because a process on a MIG instance or under MPS cannot be moved off it.
 func (en *env) parkable(t *Task) bool {
-	if !en.parkableGivenMemory(t) {
-		return false
-	}
-	h := en.hostAt(t.lease.Parts[0].Host)
-	return h.Info.MemMiB == 0 || h.FreeMemMiB >= en.memoryToPark(t)
-}
-
-// parkableGivenMemory is parkable on a host with enough free memory. Gangs are not, because their members wait for each
-// other. Fractional GPUs are not, because a process on a MIG instance or under MPS cannot be moved off it.
-func (en *env) parkableGivenMemory(t *Task) bool {
 	if !t.IsRunning() || !t.pool.CanPark() || t.Spec.IsExternalLease() ||
 		!t.hasOpenLease() || len(t.lease.Parts) != 1 {
 		return false
@@ -255,7 +245,9 @@ func (en *env) parkableGivenMemory(t *Task) bool {
 	if p.Phase != PhaseRunning || len(p.Slices) == 0 || p.ResizeTo != nil || slices.ContainsFunc(p.Slices, fractional) {
 		return false
 	}
-	return en.hostAt(p.Host).Up && en.whyNoCheckpoint(t) == ""
+	h := en.hostAt(p.Host)
+	// Parking copies the task's GPU memory to the host, so it must fit there, unless the host's memory size is unknown.
+	return h.Up && en.whyNoCheckpoint(t) == "" && (h.Info.MemMiB == 0 || h.FreeMemMiB >= en.memoryToPark(t))
 }
 
 // memoryToPark is the host memory that parking a task takes, in MiB. Utilisation does not tell a task that was measured to

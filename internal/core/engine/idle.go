@@ -136,9 +136,9 @@ func (t *Task) canCompute() bool {
 // reclassify calls addSample to update the task's usage window, and records the new classification if it has changed.
 func (ip *idlePolicy) reclassify(t *Task, addSample func(elastic.Thresholds)) {
 	thresholds := elastic.ThresholdsOf(t.pool.Elastic)
-	wasSpared := ip.wasSparedBeforeRestart(t)
+	isFirstSample := t.usageWindow().LastSampleAt() == 0
 	addSample(thresholds)
-	if wasSpared { // The restart begins a new idle period, unless this sample is busy.
+	if isFirstSample && t.Utilisation.Spared { // A restart has lost the samples. The job stays spared unless this one is busy.
 		t.sparedIdleSince = t.usageWindow().IdleSince()
 	}
 	if u := thresholds.Classify(t.usageWindow(), ip.now, t.Utilisation); u.Changed(t.Utilisation) {
@@ -150,6 +150,8 @@ func (ip *idlePolicy) setUtilisation(t *Task, u elastic.Utilisation) {
 	if u.Kind != elastic.Idle {
 		ip.shadowWake(t)
 	}
+	awaitsFirstSample := t.usageWindow().LastSampleAt() == 0
+	u.Spared = u.Kind == elastic.Idle && u.Since == t.sparedIdleSince || t.Utilisation.Spared && awaitsFirstSample
 	ip.emit(UtilisationClassified{t.ID, u})
 	if u.Kind == elastic.Idle {
 		ip.handleIdle(t)

@@ -35,24 +35,26 @@ func (en *env) isSparedBatchJob(t *Task) bool {
 // sparesBatchJob reports whether a job goes on past its idle limit. One that cannot be parked is ended all the same, but
 // not merely because its host is out of reach, or because others have taken the host's memory since it was spared.
 func (ip *idlePolicy) sparesBatchJob(t *Task) bool {
-	if !t.isBatchJob() {
+	switch {
+	case !t.isBatchJob():
+		return false
+	case !ip.hostAt(t.lease.Parts[0].Host).Up:
+		return true
+	case t.FailedMoves > 0:
+		return false
+	case !ip.parkable(t):
+		return t.Utilisation.Spared
+	}
+	t.parkedFor = ip.placer.taskThatWantsGPUsOf(t)
+	if t.parkedFor != 0 || ip.placer.othersBookedGPUsOf(t) {
 		return false
 	}
-	wouldPark := ip.parkable(t) && t.FailedMoves == 0 || !ip.hostAt(t.lease.Parts[0].Host).Up
-	if !wouldPark {
-		return t.sparedIdleSince == t.idleSince() && t.FailedMoves == 0
-	}
 	t.sparedIdleSince = t.idleSince()
-	t.parkedFor = ip.placer.taskThatWantsGPUsOf(t)
-	return t.parkedFor == 0 && !ip.placer.othersBookedGPUsOf(t)
-}
-
-// wasSparedBeforeRestart reports whether a job that has no samples yet was idle when the server stopped, and had gone on
-// past an idle limit.
-func (en *env) wasSparedBeforeRestart(t *Task) bool {
-	announced := t.AnnouncedDeadlines.IdleDeadline
-	return t.usageWindow().LastSampleAt() == 0 && t.IsIdle() && announced != 0 && announced <= en.now &&
-		t.isBatchJob() && en.parkableGivenMemory(t)
+	if u := t.Utilisation; !u.Spared {
+		u.Spared = true
+		ip.emit(UtilisationClassified{t.ID, u})
+	}
+	return true
 }
 
 // reviewBatchJobs follows a scheduling cycle. It parks the jobs past their idle limit whose GPUs are now wanted, and
@@ -131,7 +133,7 @@ func (pl *placer) othersBookedGPUsOf(t *Task) bool {
 	return slices.ContainsFunc(pl.bookings.All(), isInTheWay)
 }
 
-// taskThatWantsGPUsOf returns a queued task that waits for GPUs like those of t, or 0.
+// taskThatWantsGPUsOf returns a queued task that waits for GPUs like those of t, or for their quota. It is 0 if none does.
 func (pl *placer) taskThatWantsGPUsOf(t *Task) work.TaskID {
 	parts := t.partsHeldOrParkedFrom()
 	gpus := gpusOf(parts)
@@ -143,17 +145,15 @@ func (pl *placer) taskThatWantsGPUsOf(t *Task) work.TaskID {
 		for _, g := range pl.suitableGPUs(t.pool, queued.request()) {
 			if slices.Contains(gpus, g.Number) {
 				// The GPUs of a parked job are free, so a task that would lack them now waits for something else.
-				return pl.lacksGPUs(queued) || pl.waitsForQuotaOf(t, queued) || t.IsParked() && pl.mayStartOnGPUs(queued)
+				return pl.lacksGPUs(queued) || t.IsParked() && pl.mayStartOnGPUs(queued)
 			}
 		}
 		return false
 	}
 	for _, p := range pl.pools.all {
-		if mayUseThem := p == t.pool || p.backlogged() && slices.Contains(p.BorrowFrom, t.pool.Name); !mayUseThem {
-			continue
-		}
+		mayUseThem := p == t.pool || p.backlogged() && slices.Contains(p.BorrowFrom, t.pool.Name)
 		for _, queued := range pl.pools.subQueueHeads(p) {
-			if wants(queued) {
+			if mayUseThem && wants(queued) || pl.waitsForQuotaOf(t, queued) {
 				return queued.ID
 			}
 		}
@@ -161,13 +161,24 @@ func (pl *placer) taskThatWantsGPUsOf(t *Task) work.TaskID {
 	return 0
 }
 
-// waitsForQuotaOf reports whether a queued task waits at a limit towards which the GPUs of t may count.
+// waitsForQuotaOf reports whether a queued task waits at a limit towards which the GPUs of t may count, wherever it
+// would run.
 func (pl *placer) waitsForQuotaOf(t, queued *Task) bool {
-	// A parked task still counts towards max_running, so parking cannot help a task that waits at that limit too.
-	if queued.request().NeedsNoGPU() || pl.quota.WhyOverLimit(queued.Tenant(), quota.Usage{Running: 1}).Code != "" {
+	if queued.request().NeedsNoGPU() || pl.waitsForAnEnd(queued) {
 		return false
 	}
-	_, overLimit := pl.quota.OverLimitGPUs(queued.Tenant(), pl.minMilli(queued))
-	return queued.Tenant() == t.Tenant() && overLimit.Code != "" ||
-		pl.whyBlocked(queued).Code == work.WaitGuarantee || pl.blockedByLatencyReserve(queued)
+	if queued.Tenant() == t.Tenant() {
+		if _, overLimit := pl.quota.OverLimitGPUs(queued.Tenant(), pl.minMilli(queued)); overLimit.Code != "" {
+			return true
+		}
+	}
+	return !queued.IsParked() &&
+		(pl.whyBlocked(queued).Code == work.WaitGuarantee || queued.pool == t.pool && pl.blockedByLatencyReserve(queued))
+}
+
+// waitsForAnEnd reports whether a task is held by a limit on the number of running tasks. Parked tasks still count there.
+func (pl *placer) waitsForAnEnd(t *Task) bool {
+	a := pl.arrays[t.Array]
+	return !t.IsParked() &&
+		(a != nil && a.limit > 0 && a.running >= a.limit || pl.quota.WhyOverLimit(t.Tenant(), quota.Usage{Running: 1}).Code != "")
 }

@@ -54,6 +54,20 @@ func TestIdleLimitFreesQuotaForTheOwnersJob(t *testing.T) {
 	s.wantStates("when the quota is free", work.StateRunning)
 }
 
+func TestIdleLimitFreesQuotaForTheOwnersWorkOnAnotherHost(t *testing.T) {
+	const hosts = "hosts\nh0 gpus=1xH100-80GB cpu=64 mem=512GiB\nh1 gpus=1xH100-80GB cpu=64 mem=512GiB"
+	s := newBatchStory(t, work.IdleKeep, "1", "submit a gpus=1")
+	s.play(hosts, "tenant a limit=1", "submit a gpus=1 hosts=h1", "obey")
+	s.idle(3*time.Minute, true)
+	s.wantStates("when a job waits", work.Parked, work.StateRunning)
+
+	s.play("park 2", "obey", "tick 1h", "obey", "wake 1", "obey")
+	s.idle(3*time.Minute, true)
+	s.wantStates("while that one is parked", work.StateRunning, work.Parked)
+	s.play("wake 2", "obey")
+	s.wantStates("when it is woken", work.Parked, work.StateRunning)
+}
+
 func TestIdleLimitParksNoJobForOneThatWaitsForItsEnd(t *testing.T) {
 	s := newBatchStory(t, work.IdleKeep, "2", "submit a gpus=1")
 	s.play("tenant a limit=1 max-running=1", "submit a gpus=1", "obey")
@@ -61,6 +75,11 @@ func TestIdleLimitParksNoJobForOneThatWaitsForItsEnd(t *testing.T) {
 	s.wantStates("at the idle limit", work.StateRunning, work.Queued)
 	s.play("tenant a limit=1 max-running=2", "obey")
 	s.wantStates("once parking helps", work.Parked, work.StateRunning)
+
+	s = newBatchStory(t, work.IdleKeep, "2", "submit a gpus=1 array=0-1%1")
+	s.play("tenant a limit=1", "obey")
+	s.idle(3*time.Minute, true)
+	s.wantStates("at the limit of its array", work.StateRunning, work.Queued)
 }
 
 func TestIdleLimitStillEndsAndHandParkingStays(t *testing.T) {
@@ -110,21 +129,25 @@ func TestSparedBatchJobOutlastsAShortageOfHostMemory(t *testing.T) {
 	s.play("submit b gpus=0 mem=300GiB", "submit b gpus=0 mem=180GiB", "submit b gpus=1 cpu=1 mem=1GiB", "obey")
 	sample(3 * time.Minute)
 	s.wantStates("while it cannot be parked", work.StateRunning, work.StateRunning, work.StateRunning, work.Queued)
-	for _, d := range []time.Duration{time.Minute, 10 * time.Minute} {
-		s.play("restore", "obey")
+	for _, d := range []time.Duration{time.Minute, 110 * time.Second, 10 * time.Minute} {
+		s.play("restore", "obey", "used 2 0 for=2s") // Another task's sample comes first.
 		sample(d)
 	}
-	s.wantStates("after two restarts", work.StateRunning, work.StateRunning, work.StateRunning, work.Queued)
+	s.wantStates("after restarts", work.StateRunning, work.StateRunning, work.StateRunning, work.Queued)
 	s.play("cancel 2", "obey")
 	s.wantStates("once it can", work.Parked, work.StateCancelled, work.StateRunning, work.StateRunning)
 }
 
-func TestRestartSparesNoJobThatCanNeverBeParked(t *testing.T) {
-	s := newBatchStory(t, work.IdleKeep, "1", "submit a gpus=1/2")
-	s.idle(110*time.Second, true)
-	s.play("restore", "tick 20s", "obey")
-	s.idle(10*time.Minute, true)
-	s.wantStates("at its new limit", work.StateCancelled)
+func TestRestartSparesNoJobThatWasOnlyWarned(t *testing.T) {
+	for _, submit := range []string{"submit a gpus=1/2", "submit a gpus=1 mem=480GiB"} {
+		s := newBatchStory(t, work.IdleKeep, "1", submit)
+		for i := range 200 {
+			if s.play("tick 2s", "used 1 0 for=2s mem=40000", "obey"); i == 55 {
+				s.play("restore", "tick 20s", "obey")
+			}
+		}
+		s.wantStates(submit, work.StateCancelled)
+	}
 }
 
 // TestStillPoolParksABatchJobOnce draws the reasons for which tasks wait, several at a time. Nothing ends, so the job has
