@@ -95,6 +95,8 @@ func (pl *placer) claimEnd(t *Task) work.Time {
 	switch maxIdle := t.poolLimit().MaxIdle; {
 	case claim.Ended || pl.mayWakeSoon(t):
 		return 0
+	case claim.ResumesWhenFree: // It was past the limit when it was parked, so a restart gives it no more time.
+		return t.LastMovedAt
 	case maxIdle > 0:
 		return max(t.ParkedIdleSince().Add(maxIdle), pl.recoveryGraceEnd)
 	case claim.BlocksJob && t.isForgettableShell():

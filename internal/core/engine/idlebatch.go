@@ -5,6 +5,8 @@ import (
 
 	"github.com/gpupool/gpupool/internal/core/engine/booking"
 	"github.com/gpupool/gpupool/internal/core/engine/quota"
+	"github.com/gpupool/gpupool/internal/core/placement"
+	"github.com/gpupool/gpupool/internal/core/recall"
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
@@ -22,7 +24,12 @@ func (en *env) isBatchJobPastIdleLimit(t *Task) bool {
 	if t.window != nil && t.window.GPUsIdleSince() != 0 {
 		since = min(since, t.window.GPUsIdleSince())
 	}
-	return t.isBatchJob() && limit > 0 && since != 0 && en.now.Sub(since) >= limit
+	return t.isBatchJob() && limit > 0 && (since != 0 && en.now.Sub(since) >= limit || t.isUnusedSinceSpared())
+}
+
+// isUnusedSinceSpared also holds just after a restart or a resume, before a job is classified as idle again.
+func (t *Task) isUnusedSinceSpared() bool {
+	return t.Utilisation.Spared || t.sparedIdleSince != 0 && t.window != nil && t.window.IdleSince() == t.sparedIdleSince
 }
 
 // isSparedBatchJob reports whether a job still runs only because nobody wants its GPUs. It can be parked at once.
@@ -84,6 +91,37 @@ func (ip *idlePolicy) reviewBatchJobs() (changed bool) {
 		ip.emit(WakeRequested{first.ID, "the scheduler, because no other task wants its GPUs"})
 	}
 	return changed || first != nil
+}
+
+// parkSparedJobs parks the spared jobs that could make a plan's preemptions unnecessary, and reports whether there were
+// any. They run only because nobody has wanted their GPUs, so no task should lose its work while they do.
+func (pr *preemptor) parkSparedJobs(plan recall.Plan) bool {
+	t := pr.task
+	isInTheWay := func(v *Task) bool {
+		if slices.ContainsFunc(plan.Victims, func(r recall.Victim) bool { return r.Task == v.ID }) {
+			return true
+		}
+		if t.IsParked() {
+			return v.lease.Parts[0].Host == t.lease.Parts[0].Host
+		}
+		holds := func(g *placement.GPU) bool { return slices.Contains(gpusOf(v.lease.heldParts()), g.Number) }
+		return pr.includeLowerPriority && v.Tenant() == t.Tenant() || slices.ContainsFunc(pr.suitableGPUs(t.pool, t.request()), holds)
+	}
+	var spared []*Task
+	for _, leases := range pr.leases.onHost { // map order is irrelevant: sorted below
+		for _, l := range leases {
+			v := l.task
+			if v.isUnusedSinceSpared() && v.lease == l && pr.isBatchJobPastIdleLimit(v) && pr.parkable(v) && v.FailedMoves == 0 && isInTheWay(v) {
+				spared = append(spared, v)
+			}
+		}
+	}
+	slices.SortFunc(spared, (*Task).compare)
+	for _, v := range spared {
+		v.parkedFor = t.ID
+		pr.lifecycle.park(v, work.Idle.Reasonf("parked because its GPUs were idle for longer than the idle limit of pool %s", v.pool.Name), 0)
+	}
+	return len(spared) > 0
 }
 
 // idleTasksInReachOf lists, by ID, the idle tasks of a pool and of those that it borrows from.

@@ -217,3 +217,62 @@ func TestBookingParksASparedBatchJobAtOnce(t *testing.T) {
 		}
 	}
 }
+
+// TestSparedBatchJobIsParkedBeforeAnyPreemption draws a task that may preempt. The spared job's GPU is enough for it, so
+// neither that job nor the busy one beside it may lose its work.
+func TestSparedBatchJobIsParkedBeforeAnyPreemption(t *testing.T) {
+	seeds := uint64(300)
+	if testing.Short() {
+		seeds = 40
+	}
+	for seed := range seeds {
+		r := rand.New(rand.NewPCG(seed, 128))
+		gpus := 1 + r.IntN(2)
+		options := " gpus=1 cpu=1 mem=1GiB priority=low" + pickOf(r, "", " requeue")
+		s := newBatchStory(t, pickOf(r, work.IdleKeep, work.IdlePark), fmt.Sprint(gpus), "submit a"+options)
+		p := s.e.pools.all[0].Pool
+		p.PreemptLower = true
+		s.step(t, SetPools{[]work.Pool{p}})
+		s.idle(6*time.Minute, true)
+		story := []string{"obey"}
+		if gpus == 2 { // It has less unsaved work, so it is the cheaper victim.
+			story = append(story, "submit a"+options, "obey", "tick 1s")
+		}
+		story = append(story, pickOf(r,
+			[]string{},
+			[]string{"restore", "obey"},
+			[]string{"restore", "obey", "tick 2s", "used 1 0 for=2s"},
+			[]string{"restore", "obey", "tick 20s", "used 1 0 for=20s"},
+			[]string{"submit b gpus=1 cpu=1 mem=1GiB", "obey", fmt.Sprint("cancel ", gpus+1), "obey"},
+		)...)
+		story = append(story, pickOf(r,
+			[]string{"tenant b guarantee=1", "submit b gpus=1 cpu=1 mem=1GiB"},
+			[]string{"submit a gpus=1 cpu=1 mem=1GiB priority=high"},
+			[]string{fmt.Sprint("tenant a limit=", gpus), "submit a gpus=1 cpu=1 mem=1GiB priority=high"},
+		)...)
+		s.play(story...)
+		for range pickOf(r, 0, 6) { // A park can take longer than the pause between two searches.
+			s.play("tick 2s")
+		}
+		for range 35 { // This outlasts the grace period after a restart.
+			s.play("obey", "tick 2s")
+		}
+		arrival := s.e.Task(work.TaskID(len(s.e.tasks)))
+		preempted := s.e.Task(1).PreemptionCount + s.e.Task(work.TaskID(gpus)).PreemptionCount
+		if preempted > 0 || s.e.Task(1).State != work.Parked || arrival.State != work.StateRunning {
+			t.Errorf("seed %d: %d preemptions, the job is %s and the arrival %s, after %q", seed, preempted, s.e.Task(1).State, arrival.State, story)
+			continue
+		}
+		s.play(fmt.Sprint("cancel ", arrival.ID), "obey")
+		s.wantStates(fmt.Sprint("seed ", seed, ", when the arrival has ended"), work.StateRunning)
+	}
+}
+
+func TestWokenNotebookParksASparedBorrower(t *testing.T) {
+	s := newBatchStory(t, work.IdleKeep, "1", "submit a gpus=1 requeue begin=1m")
+	s.play("submit b gpus=1 class=interactive", "obey", "park 2", "obey", "tick 1m", "obey")
+	s.idle(6*time.Minute, true)
+	s.wantStates("before the wake", work.StateRunning, work.Parked)
+	s.play("wake 2", "obey")
+	s.wantStates("after it", work.Parked, work.StateRunning)
+}
