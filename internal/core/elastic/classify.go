@@ -25,7 +25,6 @@ type Utilisation struct {
 	Since   work.Time `json:"since,omitempty"`
 	Compute float64   `json:"compute,omitempty"`    // p95 over the window
 	MemMiB  int64     `json:"memory_mib,omitempty"` // GPU memory in use; 0 if none or unknown
-	Spared  bool      `json:"spared,omitempty"`     // it is a batch job that has run on past its idle limit
 }
 
 // IdleWithMemory reports whether an idle task still has GPU memory allocated.

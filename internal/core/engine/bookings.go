@@ -269,10 +269,9 @@ func (bp *bookingPolicy) availableAt(b *work.Booking, g *placement.GPU) (at work
 	for _, l := range holders {
 		at = max(at, bp.predictor.expectedEnd(l))
 		// Another tenant's task blocks the booking unless its time limit ends first; a predicted end is not enough. The
-		// exceptions are a preemptible task on a GPU that b already has, which started subject to the booking, and a job that
-		// the booking will park at once.
+		// exception is a preemptible task on a GPU that b already has: it started subject to the booking.
 		mayOverlap := l.tenant() != b.Tenant && !l.Closing && !l.task.IsModelWorker() && bp.latestReleaseTime(l.task) > b.From
-		if mayOverlap && (l.task.Spec.NoPreempt || !slices.Contains(b.GPUs, g.Number)) && !bp.isSparedBatchJob(l.task) {
+		if mayOverlap && (l.task.Spec.NoPreempt || !slices.Contains(b.GPUs, g.Number)) {
 			return at, false
 		}
 	}

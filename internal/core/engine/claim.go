@@ -30,8 +30,6 @@ type ParkedClaim struct {
 	IdleSince  work.Time     `json:"idle_since,omitempty"`  // 0 if it was not idle when it was parked, or has format 9 or older
 	ChangedAt  work.Time     `json:"changed,omitempty"`     // when ClaimStatus last changed
 	BlockedFor time.Duration `json:"blocked_for,omitempty"` // for how long it had kept jobs waiting by then
-
-	ResumesWhenFree bool `json:"resumes,omitempty"` // it is a batch job, and is woken once no other task wants its GPUs
 }
 
 // ClaimStatus says what a claim does to other tasks.
@@ -95,8 +93,6 @@ func (pl *placer) claimEnd(t *Task) work.Time {
 	switch maxIdle := t.poolLimit().MaxIdle; {
 	case claim.Ended || pl.mayWakeSoon(t):
 		return 0
-	case claim.ResumesWhenFree: // It was past the limit when it was parked, so a restart gives it no more time.
-		return t.LastMovedAt
 	case maxIdle > 0:
 		return max(t.ParkedIdleSince().Add(maxIdle), pl.recoveryGraceEnd)
 	case claim.BlocksJob && t.isForgettableShell():

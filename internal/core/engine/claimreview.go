@@ -95,17 +95,14 @@ func (pl *placer) lacksGPUs(t *Task) bool {
 	if t.IsParked() {
 		return t.hasLostClaim() && pl.whyWakeForbidden(t).Code == ""
 	}
-	if t.isPreempting() || !pl.mayStartOnGPUs(t) {
+	q := pl.query(t)
+	switch own := t.Reservation(); {
+	case q.Request.NeedsNoGPU(), own != nil && own.preempts():
+		return false
+	case pl.whyBlocked(t).Code != "", pl.blockedByLatencyReserve(t), !pl.cluster.Feasible(q.Pool, q.Request, true /* onlyUsable */):
 		return false
 	}
-	q := pl.query(t)
 	defer pl.suspendOwnReservation(t)()
 	q.Request.CPUMilli, q.Request.MemMiB = 0, 0
 	return pl.find(t, q) == nil
-}
-
-// mayStartOnGPUs reports whether a queued task needs GPUs, and waits for no limit or repair.
-func (pl *placer) mayStartOnGPUs(t *Task) bool {
-	return !t.request().NeedsNoGPU() && pl.whyBlocked(t).Code == "" && !pl.blockedByLatencyReserve(t) &&
-		pl.cluster.Feasible(t.pool.Name, t.request(), true /* onlyUsable */)
 }

@@ -20,6 +20,13 @@ func TestNewerFormatIsRefused(t *testing.T) {
 	}
 }
 
+func TestFormat11ParkThatResumes(t *testing.T) {
+	record := fmt.Appendf(nil, `{"at":1,"k":%q,"f":{"idle_since":5,"resumes":true},"v":11}`, Suspending{}.Kind())
+	if _, f, err := Decode(record); err != nil || f != (Suspending{IdleSince: 5, LegacyResumes: true}) {
+		t.Errorf("got %+v, %v", f, err)
+	}
+}
+
 // TestFormat1Moves: format 1 listed the tasks that agreed to move as victims, with a flag.
 func TestFormat1Moves(t *testing.T) {
 	_, f, err := Decode([]byte(`{"at":1,"k":"task.reserved","f":{"task":1,"victims":[2],"moving":true}}`))

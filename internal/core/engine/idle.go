@@ -14,7 +14,7 @@ import (
 // To park a task is to suspend it, move its GPU memory to host memory and lend out its GPUs. Waking it resumes it.
 // Three rules can take the GPUs of an idle task, and handleIdle tries them in this order:
 //
-//  1. The pool's idle limit parks or ends the task, after a warning. It parks a batch job only for another task.
+//  1. The pool's idle limit parks or ends the task, after a warning.
 //  2. A task whose terminal stays detached is parked or ended.
 //  3. The task's own idle action (--on-idle) stops it, parks it, or lets queued tasks preempt it (yield).
 type idlePolicy struct {
@@ -23,7 +23,6 @@ type idlePolicy struct {
 	pools     *poolStore
 	leases    *leaseStore
 	lifecycle *lifecycle
-	placer    *placer
 }
 
 // staleUsage is how long after its last sample a task still counts as idle.
@@ -136,11 +135,7 @@ func (t *Task) canCompute() bool {
 // reclassify calls addSample to update the task's usage window, and records the new classification if it has changed.
 func (ip *idlePolicy) reclassify(t *Task, addSample func(elastic.Thresholds)) {
 	thresholds := elastic.ThresholdsOf(t.pool.Elastic)
-	isFirstSample := t.usageWindow().LastSampleAt() == 0
 	addSample(thresholds)
-	if isFirstSample && t.Utilisation.Spared { // A restart has lost the samples. The job stays spared unless this one is busy.
-		t.sparedIdleSince = t.usageWindow().IdleSince()
-	}
 	if u := thresholds.Classify(t.usageWindow(), ip.now, t.Utilisation); u.Changed(t.Utilisation) {
 		ip.setUtilisation(t, u)
 	}
@@ -150,8 +145,6 @@ func (ip *idlePolicy) setUtilisation(t *Task, u elastic.Utilisation) {
 	if u.Kind != elastic.Idle {
 		ip.shadowWake(t)
 	}
-	awaitsFirstSample := t.usageWindow().LastSampleAt() == 0
-	u.Spared = u.Kind == elastic.Idle && u.Since == t.sparedIdleSince || t.Utilisation.Spared && awaitsFirstSample
 	ip.emit(UtilisationClassified{t.ID, u})
 	if u.Kind == elastic.Idle {
 		ip.handleIdle(t)
@@ -161,9 +154,6 @@ func (ip *idlePolicy) setUtilisation(t *Task, u elastic.Utilisation) {
 // handleIdle applies the idle limits and the idle action of a task.
 func (ip *idlePolicy) handleIdle(t *Task) {
 	if ip.enforceIdleLimit(t) || ip.reclaimIfDetached(t) {
-		if t.IsIdle() && t.hasOpenLease() { // It is a batch job that was spared.
-			ip.deadlines.setIdleRecheckTimer(t)
-		}
 		return
 	}
 	p := t.pool
@@ -181,7 +171,7 @@ func (ip *idlePolicy) handleIdle(t *Task) {
 		}
 	case work.IdlePark:
 		ip.shadowPark(t)
-		if timedOut && ip.mayPark(t) && !ip.isBatchJobPastIdleLimit(t) {
+		if timedOut && ip.mayPark(t) {
 			ip.lifecycle.park(t, t.whyParkedIdle("", ip.now), 0) // There is no preemptor.
 			return
 		}
@@ -193,7 +183,7 @@ func (ip *idlePolicy) handleIdle(t *Task) {
 	}
 }
 
-// enforceIdleLimit warns a task of its pool's idle limit, then enforces it. It reports whether the limit is due.
+// enforceIdleLimit warns a task of its pool's idle limit, then enforces it. It reports whether it took the GPUs.
 func (ip *idlePolicy) enforceIdleLimit(t *Task) bool {
 	deadline, maxIdle := t.idleDeadline(), t.poolLimit().MaxIdle
 	warned := deadline == t.AnnouncedDeadlines.IdleDeadline // A warning records the deadline that it announces.
@@ -212,8 +202,6 @@ func (ip *idlePolicy) enforceIdleLimit(t *Task) bool {
 		return false
 	case !warned || ip.now < deadline:
 		return false
-	case ip.sparesBatchJob(t):
-		return true
 	}
 
 	reason := work.Idle.Reasonf("its GPUs were idle for %s, the idle limit of pool %s",

@@ -28,11 +28,9 @@ func (ls *leaseStore) applyParkOrResize(f Fact) {
 		p.Phase = PhaseSuspending
 		l.Preemptor = f.Preemptor
 		l.Claim.IdleSince = f.IdleSince
-		l.Claim.ResumesWhenFree = f.ResumesWhenFree
 		t := l.task
 		t.LastMovedAt = ls.now
 		t.Moves++
-		t.sparedIdleSince = 0
 		ls.pools.clearUtilisationKeepMemory(t)
 	case Suspended:
 		l, p := ls.mustPart(f.Owner)
@@ -61,10 +59,7 @@ func (ls *leaseStore) applyParkOrResize(f Fact) {
 		l.task.WakeRequested = false
 		l.task.OriginalSlices = nil
 		ls.pools.clearUtilisation(l.task)
-		l.task.parkedFor = 0
-		if l.task.sparedIdleSince == 0 { // Somebody asked for it, so its idle time begins again.
-			l.task.window = nil
-		}
+		l.task.window = nil // discard the usage samples taken while it was suspended
 	case Resizing:
 		ls.applyResizing(f)
 	case Resized:

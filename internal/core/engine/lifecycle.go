@@ -296,12 +296,7 @@ func (lc *lifecycle) abandonPreemption(v *Task) {
 
 // park suspends a task. preemptor is 0 if there is none.
 func (lc *lifecycle) park(t *Task, reason work.Reason, preemptor work.TaskID) {
-	f := Suspending{Owner: t.lease.owner(0), Reason: reason, Preemptor: preemptor, IdleSince: t.idleSince()}
-	if lc.isBatchJobPastIdleLimit(t) {
-		f.ResumesWhenFree = true
-		f.Reason.Msg += "; it resumes when no other task wants its GPUs"
-	}
-	lc.emit(f)
+	lc.emit(Suspending{Owner: t.lease.owner(0), Reason: reason, Preemptor: preemptor, IdleSince: t.idleSince()})
 	lc.send(t.lease, 0, work.Suspend)
 }
 

@@ -37,12 +37,8 @@ func (t *Task) Warning() string {
 	case told.RunDeadline != 0 && told.RunDeadline == t.RunDeadline():
 		return t.runLimitWarning()
 	case told.IdleDeadline != 0 && told.IdleDeadline == t.idleDeadline():
-		outcome := "will lose its GPUs at"
-		if t.isBatchJob() {
-			outcome = "can lose its GPUs from"
-		}
-		return fmt.Sprintf("it %s %s if they stay idle: the idle limit of pool %s is %s",
-			outcome, told.IdleDeadline.Text(), t.pool.Name, work.FormatDuration(t.poolLimit().MaxIdle))
+		return fmt.Sprintf("it will lose its GPUs at %s if they stay idle: the idle limit of pool %s is %s",
+			told.IdleDeadline.Text(), t.pool.Name, work.FormatDuration(t.poolLimit().MaxIdle))
 	}
 	return ""
 }

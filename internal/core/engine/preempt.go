@@ -95,9 +95,6 @@ func (pr *preemptor) executePlan(plan recall.Plan, found bool) bool {
 		}
 		return pr.scheduleRetry(capacityBeingFreed)
 	}
-	if !allAlreadyLeaving && pr.parkSparedJobs(plan) {
-		return pr.scheduleRetry(true /* capacityBeingFreed */)
-	}
 
 	// Reserve the capacity for t. It is expected to be free when the slowest victim has released it.
 	reserved := ReservationSet{Task: t.ID, At: pr.now, Parts: gpusOnly(plan.Parts)}

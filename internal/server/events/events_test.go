@@ -65,7 +65,6 @@ var descriptions = []struct {
 	{engine.Renewed{Expires: now.Add(48 * time.Hour)}, "renewed until 2026-12-05 10:30Z"},
 
 	{engine.UtilisationClassified{Utilisation: elastic.Utilisation{Kind: elastic.Idle, Since: since, MemMiB: 20 << 10}}, "its GPUs are idle since 2026-12-03 10:03Z, with 20GiB loaded"},
-	{engine.UtilisationClassified{Utilisation: elastic.Utilisation{Kind: elastic.Idle, Since: since, Spared: true}}, "its GPUs are idle since 2026-12-03 10:03Z; the idle limit parks it only if they are wanted"},
 	{engine.UtilisationClassified{Utilisation: elastic.Utilisation{Kind: elastic.Light, Since: since, Compute: 0.304}}, "low GPU utilisation since 2026-12-03 10:03Z: at most 30 %"},
 	{engine.UtilisationClassified{Utilisation: elastic.Utilisation{Kind: elastic.Hot, Since: since}}, "full GPU utilisation since 2026-12-03 10:03Z"},
 	{engine.UtilisationClassified{Utilisation: elastic.Utilisation{Kind: elastic.Steady, Since: since}}, "steady GPU utilisation"},

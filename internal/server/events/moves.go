@@ -108,9 +108,6 @@ func DescribeUtilisation(u elastic.Utilisation) string {
 		if u.MemMiB > 0 {
 			since += ", with " + work.FormatMiB(u.MemMiB) + " loaded"
 		}
-		if u.Spared {
-			since += "; the idle limit parks it only if they are wanted"
-		}
 		return "its GPUs are idle" + since
 	case elastic.Light:
 		return fmt.Sprintf("low GPU utilisation%s: at most %.0f %%", since, 100*u.Compute)
