@@ -88,7 +88,7 @@ func (h modelHost) wantOneStartEach(models ...string) {
 // each GPU count and each set of secrets. The workers go on running the old binary.
 func TestLiveUpgradeOfModelWorkers(t *testing.T) {
 	hosttest.Long(t)
-	for _, commit := range []string{"a7e8ce80", "7162af34", "b0c0f7bb", "d6ebf905", "f7253362", "e30a4193", "1516b487", "276c03e4"} {
+	for _, commit := range []string{"a7e8ce80", "7162af34", "b0c0f7bb", "d6ebf905", "f7253362", "e30a4193", "1516b487", "276c03e4", "f000a2f3"} {
 		t.Run(commit, func(t *testing.T) { upgradeModelWorkers(t, commit) })
 	}
 }
