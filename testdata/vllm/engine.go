@@ -41,6 +41,8 @@ type engine struct {
 	pinned  bool   // it has a host copy of its weights
 
 	resident [][]byte // see showResident
+	realCopy []byte   // see keepRealCopy
+	entries  sync.Map // by ledger, its open *os.File
 
 	mu        sync.Mutex
 	changed   *sync.Cond
@@ -166,8 +168,10 @@ func (e *engine) sleep(level int, mode string, resetConnector bool) error {
 	}
 	if level < 2 {
 		e.transfer(true /* toHost */) // Wait as long as copying the weights would take.
+		e.keepRealCopy(level == 1 || e.realCopy != nil)
 	} else if tags != nil { // An earlier copy is freed (_put_to_sleep in device_allocator/cumem.py of 0.36).
 		e.pinned = false
+		e.keepRealCopy(false)
 		e.reserveHostMemory(processMiB)
 	}
 	for _, tag := range tags {
@@ -254,6 +258,7 @@ func (e *engine) reload(modelName string) error {
 	}
 	time.Sleep(e.env.switchTime)
 	e.readFromDisk()
+	e.loadRealWeights(next)
 	if os.Getenv("STANDIN_WAKE_FAULT") == "reload" {
 		next.name = garbage
 	}

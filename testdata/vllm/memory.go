@@ -137,6 +137,7 @@ func (e *engine) allocateAtStart() error {
 		return err
 	}
 	e.record("loading", "")
+	e.loadRealWeights(e.model)
 	e.waitForLoad()
 	if err := e.allocate(e.size.activations + e.size.graphs); err != nil {
 		return err

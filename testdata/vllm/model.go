@@ -14,6 +14,7 @@ import (
 type model struct {
 	name         string // of the directory that holds the weights
 	weightsBytes int64
+	weightFiles  []string
 	checksum     int64 // of its configuration files, which fine-tunes share
 
 	Architectures []string `json:"architectures"`
@@ -56,6 +57,7 @@ func readModel(tag, hub string) (*model, error) {
 	for _, f := range files {
 		if info, err := os.Stat(filepath.Join(dir, f.Name())); err == nil && strings.HasSuffix(f.Name(), ".safetensors") {
 			m.weightsBytes += info.Size()
+			m.weightFiles = append(m.weightFiles, filepath.Join(dir, f.Name()))
 		}
 		if strings.HasSuffix(f.Name(), "config.json") {
 			text, err := os.ReadFile(filepath.Join(dir, f.Name()))

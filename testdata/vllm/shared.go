@@ -16,8 +16,9 @@ import (
 // which each engine has one file, which is named after its pid and holds a number.
 //
 //	host/PID        the MiB of host memory that the engine holds
-//	gpu-DEVICE/PID  exists while the engine is computing on that GPU
+//	gpu-DEVICE/PID  1 while the engine is computing on that GPU
 //
+// An engine holds an flock on each of its files, which ends with it. Its pid alone could pass to another process or thread.
 // An flock on a GPU's ledger stands for the use of its PCIe link.
 
 // The transfer times are from vLLM pull request 58066 and llm-d-benchmark pull request 399. prefillSpeedup and batchCost
@@ -55,22 +56,46 @@ func (e *engine) gpuLedgers() (ledgers []string) {
 func otherEntries(ledger string) (entries []int64) {
 	files, _ := os.ReadDir(ledger) // A ledger that cannot be read is empty.
 	for _, f := range files {
-		pid, _ := strconv.Atoi(f.Name())
-		if pid != os.Getpid() && syscall.Kill(pid, 0) == nil {
-			text, _ := os.ReadFile(filepath.Join(ledger, f.Name())) //nolint:gosec // its own ledgers
-			n, _ := strconv.ParseInt(string(text), 10, 64)
-			entries = append(entries, n)
+		if f.Name() == strconv.Itoa(os.Getpid()) {
+			continue
+		}
+		if amount := liveEntry(filepath.Join(ledger, f.Name())); amount > 0 {
+			entries = append(entries, amount)
 		}
 	}
 	return entries
 }
 
-// setEntry sets this engine's entry in a ledger. The amount 0 removes it.
+// liveEntry returns the amount in a ledger's file, or 0 if its engine has exited.
+func liveEntry(path string) int64 {
+	f, err := os.Open(path)
+	if err != nil {
+		return 0
+	}
+	defer f.Close()
+	if syscall.Flock(int(f.Fd()), syscall.LOCK_SH|syscall.LOCK_NB) == nil {
+		return 0
+	}
+	var amount int64
+	fmt.Fscan(f, &amount) //nolint:errcheck // A new file is empty at first.
+	return amount
+}
+
+// setEntry sets this engine's entry in a ledger. The amount has a fixed width, so that one write replaces it.
 func (e *engine) setEntry(ledger string, amount int64) {
-	path := filepath.Join(ledger, strconv.Itoa(os.Getpid()))
-	if amount == 0 {
-		os.Remove(path) //nolint:errcheck // it may have none
-	} else if err := os.WriteFile(path, []byte(strconv.FormatInt(amount, 10)), 0o600); err != nil {
+	known, _ := e.entries.Load(ledger)
+	f, isOpen := known.(*os.File)
+	var err error
+	if !isOpen {
+		if f, err = os.Create(filepath.Join(ledger, strconv.Itoa(os.Getpid()))); err == nil {
+			e.entries.Store(ledger, f)
+			err = syscall.Flock(int(f.Fd()), syscall.LOCK_EX)
+		}
+	}
+	if err == nil {
+		_, err = f.WriteAt(fmt.Appendf(nil, "%19d", amount), 0)
+	}
+	if err != nil {
 		e.die(err)
 	}
 }

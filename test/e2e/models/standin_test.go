@@ -2,7 +2,9 @@ package models
 
 import (
 	"errors"
+	"fmt"
 	"net/http"
+	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
@@ -186,6 +188,20 @@ func TestStandInKeepsItsHostCacheOnlyIfAsked(t *testing.T) {
 	harness.Must(t, e.chat(h.ctx, e.path, "tuned(prefix-of-base)"))
 	harness.Must(t, vllm.Reload(h.ctx, client, tuned))
 	harness.Must(t, e.chat(h.ctx, e.path, "tuned"))
+}
+
+// The entry of an engine that has exited names this test's process, as if its ID had been reused.
+func TestStandInIgnoresTheMemoryOfExitedEngines(t *testing.T) {
+	t.Parallel()
+	h := newGPUHost(t, 1, vllmTakesAll)
+	harness.Must(t, os.Mkdir(h.dir+"/host", 0o750))
+	harness.Must(t, os.WriteFile(fmt.Sprint(h.dir, "/host/", os.Getpid()), []byte("4096"), 0o600))
+	h.standInEnv = append(h.standInEnv, "STANDIN_SHARED="+h.dir, "STANDIN_HOST_MIB=6000")
+	path := h.writeModel("qwen", modelfiletest.Qwen7B())
+	h.mustStartStandIn(path, "--gpu-memory-utilization", "0.3")
+	if _, failure := h.startStandIn(path, "--gpu-memory-utilization", "0.3"); !strings.Contains(failure, "need 8192 MiB of host memory") {
+		t.Errorf("beside a live engine, got %q", failure)
+	}
 }
 
 func TestStandInUsesItsVisibleDevices(t *testing.T) {
