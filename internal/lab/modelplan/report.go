@@ -7,6 +7,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/lab/htmlreport"
 	"github.com/gpupool/gpupool/internal/models/slo"
+	"github.com/gpupool/gpupool/internal/site/hostmem"
 )
 
 const assumptions = slo.Definition + ` The limits are each model's first_token and next_token: 10 s and 100 ms by default.
@@ -49,10 +50,10 @@ func (p *planner) summarize() {
 
 	// Describe gpupool's smallest run that meets the goal or, if there is none, its run on all hosts.
 	score := cmp.Or(pooledRun, p.AllHostsRun).score
-	p.HostMiB = score.HostMiB
+	p.HostMiB = hostmem.LimitFor(score.HostMiB)
 	if !p.costs.GPU.Unified {
-		p.addSummaryf("Host memory needed: %s on the fullest host; %s in all keeps every model in RAM.",
-			gib(p.HostMiB), gib(p.asleepMiB))
+		p.addSummaryf("Host memory needed: %s on the fullest host; %s in all keeps every model in RAM. "+
+			"Both include the margin that stays free under a memory limit.", gib(p.HostMiB), gib(hostmem.LimitFor(p.asleepMiB)))
 	}
 	var poorlyServed []string
 	for i, m := range p.Models {

@@ -36,6 +36,7 @@ type workerLink struct {
 	report     protocol.Report
 	inherited  []event.InheritedRequest
 	capacity   capacity // as the scheduler was last told
+	hostMemoryState
 }
 
 // engineSlot is the desired state of one engine.

@@ -30,6 +30,7 @@ func (l *workerLink) applyReport(r protocol.Report) {
 	first := !l.registered
 	l.report = r
 	l.registered = true
+	l.noteLoads(before)
 	if l.e.OnReport != nil {
 		l.e.OnReport(l.Task, r.Engines)
 	}
@@ -114,7 +115,7 @@ func (l *workerLink) describe(existing []event.EngineObserved) event.WorkerUpdat
 		Host:            l.Host,
 		MemoryLimitKey:  l.memoryLimitKey(),
 		HostMiB:         c.hostMiB,
-		MachineMiB:      c.machineMiB,
+		MachineMiB:      cmp.Or(l.e.HostMiBOverride, l.e.cachedMachineMiB[l.Host], c.machineMiB), // A neighbour may have measured since.
 		Devices:         len(l.Devices),
 		DeviceMiB:       c.deviceMiB,
 		UsableGPUMiB:    c.gpuMiB,
@@ -287,10 +288,8 @@ type capacity struct {
 
 func (l *workerLink) measureCapacity() capacity {
 	r := l.report
-	c := capacity{deviceMiB: cmp.Or(l.DeviceMiB, r.GPUMiB), machineMiB: cmp.Or(l.e.HostMiBOverride, l.e.refreshMachineCapacity(l))}
-	// The configured override wins. Otherwise use the worker's own limit, capped by the machine's capacity if that is
-	// known.
-	c.hostMiB = cmp.Or(l.e.HostMiBOverride, min(c.machineMiB, r.HostMiB), r.HostMiB)
+	c := capacity{deviceMiB: cmp.Or(l.DeviceMiB, r.GPUMiB)}
+	c.hostMiB, c.machineMiB = l.measureHostMemory()
 	switch {
 	case r.ProtocolVersion == 0: // A worker this old cannot size engines. With gpuMiB 0, one is awake at a time.
 	case r.FakeGPUs && l.DeviceMiB == 0: // It has no GPU, so any number of its engines can be awake.
@@ -303,37 +302,6 @@ func (l *workerLink) measureCapacity() capacity {
 		c.gpuMiB = cost.Usable(min(r.GPUMiB, cmp.Or(l.SliceMiB, r.GPUMiB)))
 	}
 	return c
-}
-
-// memoryLimitKey returns a key that is the same for all workers under one host memory limit.
-func (l *workerLink) memoryLimitKey() string {
-	if l.e.HostMiBOverride > 0 {
-		return l.Host
-	}
-	return l.Host + " " + l.report.MemoryLimitID
-}
-
-// refreshMachineCapacity computes and caches the host memory that engines may use on a worker's machine: what is
-// available plus what they hold already. While any engine there is changing state its report is too low, so the cached
-// value is returned. 0 means unknown.
-func (e *Endpoint) refreshMachineCapacity(l *workerLink) int64 {
-	sum := l.report.HostFreeMiB
-	if sum == 0 {
-		return 0
-	}
-	for _, other := range e.workers { // map order is irrelevant: a sum
-		if other.Host != l.Host {
-			continue
-		}
-		for _, s := range other.report.Engines {
-			if s.ChangingTo != "" {
-				return e.cachedMachineMiB[l.Host]
-			}
-			sum += s.HostMiB
-		}
-	}
-	e.cachedMachineMiB[l.Host] = sum
-	return sum
 }
 
 // explainFailure adds a remedy to those failures of a worker of 0.9.0 or earlier from which a new worker may recover.

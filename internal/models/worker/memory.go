@@ -37,10 +37,10 @@ const measureEvery = 5 * time.Second
 
 // sample is one measurement of the worker's memory.
 type sample struct {
-	began       time.Time
-	devices     []Device // nil if unknown
-	hostFreeMiB int64
-	usage       map[*process]usage
+	began   time.Time
+	devices []Device // nil if unknown
+	host    hostSample
+	usage   map[*process]usage
 }
 
 // usage is the memory that one engine holds, and the signs of activity by which a stalled start is detected.
@@ -73,8 +73,8 @@ func (o *Options) takeSample(ctx context.Context, reusePIDs bool, processes []*p
 			o.logf("cannot measure GPU memory: %s", err)
 		}
 	}
-	if o.HostFree != nil {
-		s.hostFreeMiB = o.HostFree()
+	if o.HostMemory != nil {
+		s.host = sampleOf(o.HostMemory())
 	}
 	// groups() reads the process table at most once, and returns a function that lists the PIDs of a process group.
 	groups := sync.OnceValue(proc.SnapshotGroups)
@@ -173,7 +173,7 @@ func (w *worker) record(s sample) {
 	if s.began.Before(w.lastSample.began) {
 		return
 	}
-	s.hostFreeMiB = ignoreJitter(w.lastSample.hostFreeMiB, s.hostFreeMiB)
+	s.host = s.host.withoutJitter(w.lastSample.host)
 	s.usage = nil
 	if s.devices == nil {
 		s.devices = w.lastSample.devices

@@ -128,8 +128,8 @@ func TestUnknownSize(t *testing.T) {
 func TestRecordKeepsTheNewestSteadyFigures(t *testing.T) {
 	var w worker
 	devices := []Device{{ID: "GPU-1"}}
-	w.record(sample{began: time.Unix(2, 0), hostFreeMiB: 1000, devices: devices})
-	w.record(sample{began: time.Unix(3, 0), hostFreeMiB: 1010})
-	w.record(sample{began: time.Unix(1, 0), hostFreeMiB: 5})
-	unittest.Equal(t, "sample", w.lastSample, sample{began: time.Unix(3, 0), hostFreeMiB: 1000, devices: devices})
+	w.record(sample{began: time.Unix(2, 0), host: hostSample{machineFreeMiB: 1000}, devices: devices})
+	w.record(sample{began: time.Unix(3, 0), host: hostSample{machineFreeMiB: 1010}})
+	w.record(sample{began: time.Unix(1, 0), host: hostSample{machineFreeMiB: 5}})
+	unittest.Equal(t, "sample", w.lastSample, sample{began: time.Unix(3, 0), host: hostSample{machineFreeMiB: 1000}, devices: devices})
 }

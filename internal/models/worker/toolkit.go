@@ -70,7 +70,7 @@ func (h *history) giveUpFallback(p *process, cause error) error {
 
 // compilersMiB is the host memory that an engine's start leaves for its compilers, or 0 if that is unknown.
 func (w *worker) compilersMiB(e protocol.Engine) int64 {
-	free := w.lastSample.hostFreeMiB
+	free := w.lastSample.host.freeMiB()
 	if free == 0 {
 		return 0
 	}

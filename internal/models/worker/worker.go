@@ -28,6 +28,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/models/phase"
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
+	"github.com/gpupool/gpupool/internal/site/hostmem"
 )
 
 // Options describe where a worker runs.
@@ -42,9 +43,9 @@ type Options struct {
 	Devices  func(ctx context.Context) ([]Device, error) // measures GPU memory; nil if nothing can
 	LimitMiB int64                                       // the default of DesiredState.LimitMiB
 
-	HostMiB       int64        // host memory for the engines
-	MemoryLimitID string       // identifies the cgroup whose limit HostMiB is; "" for the host itself
-	HostFree      func() int64 // measures Report.HostFreeMiB; may be nil
+	HostMiB       int64                 // host memory for the engines, until HostMemory has measured it
+	MemoryLimitID string                // identifies the cgroup whose limit HostMiB is; "" for the host itself
+	HostMemory    func() hostmem.Budget // may be nil
 
 	HealthInterval time.Duration // interval and timeout of health checks; default 20 s
 	pingTimeout    time.Duration // for the sign of life before a sleep; default probeTimeout
@@ -206,7 +207,7 @@ func (w *worker) step() {
 			if cold[e.ReplicaName] = w.readAhead[e.ReplicaName]; cold[e.ReplicaName] == nil {
 				ctx, cancel := context.WithCancel(context.Background())
 				cold[e.ReplicaName] = cancel
-				go readAhead(ctx, e, cmp.Or(w.lastSample.hostFreeMiB, w.o.HostMiB))
+				go readAhead(ctx, e, cmp.Or(w.lastSample.host.freeMiB(), w.o.HostMiB))
 			}
 		default:
 			wanted[e.ReplicaName] = e
@@ -285,6 +286,7 @@ func (w *worker) checkHealth() {
 
 // report writes the observed state, if it is new.
 func (w *worker) report(out io.Writer) {
+	host := w.lastSample.host
 	report := protocol.Report{
 		Revision:        w.want.Revision,
 		ProtocolVersion: protocol.Version,
@@ -292,8 +294,11 @@ func (w *worker) report(out io.Writer) {
 		ExitDeadline:    w.exitDeadline,
 		Term:            w.term.id,
 		FakeGPUs:        w.o.FakeGPUs,
-		HostMiB:         w.o.HostMiB,
-		HostFreeMiB:     w.lastSample.hostFreeMiB,
+		HostMiB:         cmp.Or(host.capacityMiB, w.o.HostMiB),
+		HostFreeMiB:     host.freeMiB(),
+		LimitMiB:        host.limitMiB,
+		LimitFreeMiB:    host.limitFreeMiB,
+		MachineFreeMiB:  host.machineFreeMiB,
 		GPUMiB:          w.usableMiB(),
 		DeviceMiB:       w.deviceCapacityMiB,
 		MemoryLimitID:   w.o.MemoryLimitID,

@@ -7,6 +7,7 @@ import (
 
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/models/cost"
+	"github.com/gpupool/gpupool/internal/models/endpoint"
 )
 
 // Warnings reports the pools that lack the memory to keep their models asleep (weights offloaded to host memory), so
@@ -20,7 +21,20 @@ func (s *Serving) Warnings() (warnings []string) {
 			warnings = append(warnings, s.coldStartWarnings(model.Class.Pool, all)...)
 		}
 	}
+	warnings = append(warnings, limitWarnings(s.endpoint.TightLimits())...)
 	return append(warnings, reloadWarnings(all, s.endpoint.Ledgers())...)
+}
+
+// limitWarnings names the limit that lacks the most. The pods of a cluster share one template, so one figure is enough.
+func limitWarnings(tight []endpoint.TightLimit) []string {
+	if len(tight) == 0 {
+		return nil
+	}
+	worst := slices.MaxFunc(tight, func(a, b endpoint.TightLimit) int { return cmp.Compare(a.NeededMiB-a.LimitMiB, b.NeededMiB-b.LimitMiB) })
+	// The figure is rounded up beyond what a measurement may vary, so that following it is enough.
+	neededGiB := (worst.NeededMiB + worst.NeededMiB/32 + 1023) / 1024
+	return []string{fmt.Sprintf("some models cannot sleep in RAM: a memory limit of %s on host %s does not hold every copy, and one of %d GiB would. "+
+		"Raise the limit of the container, the service or the workers' pod template", gib(worst.LimitMiB), worst.Host, neededGiB)}
 }
 
 // coldStartWarnings checks whether all models of a pool can keep an engine running, given all its GPUs. A sleeping

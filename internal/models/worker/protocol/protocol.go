@@ -206,6 +206,12 @@ type Report struct {
 	HostMiB     int64 `json:"main_mib"`
 	HostFreeMiB int64 `json:"main_free_mib,omitempty"`
 
+	// HostFreeMiB is the lesser of what the machine and the worker's cgroup limit have left. Workers up to 0.12.0 report
+	// none of these three, and one without a limit only the first.
+	MachineFreeMiB int64 `json:"machine_free_mib,omitempty"`
+	LimitFreeMiB   int64 `json:"limit_free_mib,omitempty"`
+	LimitMiB       int64 `json:"limit_mib,omitempty"` // HostMiB and a margin
+
 	// GPUMiB is the memory on each device that this worker's engines can use together: the free memory plus their
 	// own, on the fullest device. It is 0 if that is unknown, as on fake GPUs.
 	GPUMiB int64 `json:"gpu_mib"`

@@ -10,6 +10,7 @@ import (
 	"k8s.io/apimachinery/pkg/types"
 
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/site/hostmem"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
 )
 
@@ -132,13 +133,14 @@ func (inv *Inventory) freeCPUAndMemory(n *node) (free, capacity podinfo.HostRequ
 const workerSharePercent = 75
 
 // ReserveMemory sizes a worker's host memory, which holds the weights of sleeping models. The limit is the most that
-// those models can use, capped by the node's memory. The request is only the worker's share, so that the node's other
-// GPUs stay usable. The model scheduler stops sleeping inference engines when other pods need the rest.
+// those models can use plus their margin, capped by the node's memory. The request is only the worker's share, so that
+// the node's other GPUs stay usable. The model scheduler stops sleeping inference engines when other pods need the rest.
 func (inv *Inventory) ReserveMemory(r *corev1.ResourceRequirements, host string, mibPerGPU int64) {
 	share, free := inv.workerShare(r, host)
 	if shareMiB := share.MemoryBytes / podinfo.MiB; shareMiB > 0 {
 		nodeMiB := inv.Node(host).Status.Allocatable.Memory().Value() / podinfo.MiB
-		maps.Copy(r.Limits, podinfo.Quantities(0, min(max(shareMiB, mibPerGPU*inv.workerMilli(r)/1000), nodeMiB)))
+		usableMiB := max(shareMiB, mibPerGPU*inv.workerMilli(r)/1000)
+		maps.Copy(r.Limits, podinfo.Quantities(0, min(hostmem.LimitFor(usableMiB), nodeMiB)))
 		// Without a request, Kubernetes would take the limit for it. An injected sidecar needs some memory too.
 		addRequests(r, podinfo.Quantities(0, max(min(shareMiB, free.MemoryBytes/podinfo.MiB*9/10), 1)))
 	}

@@ -17,7 +17,7 @@ func TestWorkerMemoryFollowsItsModels(t *testing.T) {
 		gpus           string
 		gibPerGPU      int64
 		request, limit string
-	}{{"1", 10, "96Gi", "96Gi"}, {"1", 300, "96Gi", "300Gi"}, {"2", 300, "192Gi", "600Gi"}, {"4", 300, "384Gi", "1Ti"}} {
+	}{{"1", 10, "96Gi", "98Gi"}, {"1", 300, "96Gi", "302Gi"}, {"2", 300, "192Gi", "602Gi"}, {"4", 300, "384Gi", "1Ti"}} {
 		r := corev1.ResourceRequirements{Limits: corev1.ResourceList{podinfo.ResourceGPU: resource.MustParse(c.gpus)}}
 		inv.ReserveMemory(&r, "", c.gibPerGPU<<10)
 		if r.Requests.Memory().String() != c.request || r.Limits.Memory().String() != c.limit {
