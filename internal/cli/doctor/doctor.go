@@ -139,6 +139,7 @@ func checks() []check {
 		{containers, "visible-devices", (*hostChecker).checkVisibleDevices},
 		{machine, "rights", (*hostChecker).checkPrivileges},
 		{machine, "cgroup", (*hostChecker).checkCgroup},
+		{machine, "zfs", (*hostChecker).checkZFS},
 		{machine, "clock", (*hostChecker).checkClock},
 		{machine, "files", (*hostChecker).checkFileLimit},
 		{pool, "data", (*hostChecker).checkDataDir},
