@@ -24,17 +24,19 @@ const waitTimeout = 20 * time.Minute
 // vm is a virtual machine. It reaches nothing but a sink at 10.0.2.100:9000, which appends to a file.
 type vm struct {
 	*testing.T
-	cpus             int
+	cpus, mib        int
 	image, dir, port string
 	qemu             *exec.Cmd
 }
 
-func newVM(t *testing.T, suite string, cpus int) *vm {
+func newVM(t *testing.T, suite string, cpus int) *vm { return newVMWithMemory(t, suite, cpus, 1536) }
+
+func newVMWithMemory(t *testing.T, suite string, cpus, mib int) *vm {
 	image, err := filepath.Abs(filepath.Join(images, suite))
 	if err != nil {
 		t.Fatal(err)
 	}
-	m := &vm{T: t, cpus: cpus, image: image, dir: t.TempDir(), port: strconv.Itoa(hosttest.FreePort(t))}
+	m := &vm{T: t, cpus: cpus, mib: mib, image: image, dir: t.TempDir(), port: strconv.Itoa(hosttest.FreePort(t))}
 	m.onHost("qemu-img", "create", "-q", "-f", "qcow2", "-F", "raw", "-b", image+"/base.img", m.dir+"/disk")
 	t.Cleanup(m.cutPower)
 	m.powerOn()
@@ -56,7 +58,7 @@ func (m *vm) onHost(command ...string) []byte {
 func (m *vm) powerOn() {
 	m.Helper()
 	m.qemu = exec.CommandContext(context.WithoutCancel(m.Context()), "qemu-system-x86_64", "-machine", "q35", "-accel", "tcg,thread=single", "-cpu", "max",
-		"-smp", strconv.Itoa(m.cpus), "-m", "1536", "-display", "none", "-serial", "file:"+m.dir+"/console", "-kernel", m.image+"/kernel", "-initrd", m.image+"/initrd",
+		"-smp", strconv.Itoa(m.cpus), "-m", strconv.Itoa(m.mib), "-display", "none", "-serial", "file:"+m.dir+"/console", "-kernel", m.image+"/kernel", "-initrd", m.image+"/initrd",
 		"-append", "root=/dev/vda rw console=ttyS0 mitigations=off apparmor=0 quiet systemd.default_timeout_start_sec=600", "-drive", "file="+m.dir+"/disk,format=qcow2,if=virtio",
 		"-nic", fmt.Sprintf("user,model=virtio-net-pci,restrict=on,hostfwd=tcp:127.0.0.1:%s-:22,guestfwd=tcp:10.0.2.100:9000-cmd:tee -a %s/sink", m.port, m.dir))
 	m.qemu.Stderr = os.Stderr
