@@ -34,10 +34,10 @@ func TestServerHostMemory(t *testing.T) {
 	m.run("root", `systemd-run -q --unit steps --remain-after-exit -p StandardOutput=file:/opt/steps -p WorkingDirectory=/srv \
 		python3 /opt/hostmemory.py --gpupool /usr/bin/gpupool --url http://127.0.0.1:8470 --token=$(cat /var/lib/gpupool/admin.token) \
 		--vllm /opt/mock-vllm/vllm --llama /opt/llama-server --gguf /opt/small.gguf --dir /srv/weights --model-flags='--user ann' \
-		--cgroup /sys/fs/cgroup/system.slice/gpupool.service --job-limit-mib 4096 --start-seconds 20 \
+		--cgroup /sys/fs/cgroup/system.slice/gpupool.service --job-limit-mib 4096 --start-seconds 10 \
 		--set-limit 'systemctl set-property --runtime gpupool MemoryMax=$$1' --restart 'systemctl restart gpupool'`)
 	const state = "systemctl show --value -p SubState steps"
-	for m.run("root", "for i in $(seq 60); do test $("+state+") = running || break; sleep 10; done; "+state) == "running" {
+	for m.run("root", "for i in $(seq 12); do test $("+state+") = running || break; sleep 10; done; "+state) == "running" {
 		t.Log(m.run("root", "tail -n 1 /opt/steps"))
 	}
 	m.expect("root", "uname -r; cat /opt/steps; systemctl show -p Result steps", "Result=success")
