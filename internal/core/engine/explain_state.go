@@ -33,26 +33,28 @@ type explainer struct {
 	namesAllTasks bool // its reader may list every tenant's tasks
 
 	// These are pure methods of components that can emit facts, which the explainer must not hold.
-	admits      func(*work.Spec) bool
-	allClaimed  func(*Task, []*Reservation) bool
-	chooseParts func(*Task, []*Reservation) []work.Part
+	admits           func(*work.Spec) bool
+	onlyReasonToKeep func(*Reservation) *Task
+	allClaimed       func(*Task, []*Reservation) bool
+	chooseParts      func(*Task, []*Reservation) []work.Part
 }
 
 func newExplainer(e *Engine) *explainer {
 	return &explainer{
-		env:         &e.env,
-		inventory:   e.inventory,
-		quota:       e.quota,
-		bookings:    e.bookings,
-		pools:       e.pools,
-		leases:      e.leases,
-		taskStore:   e.taskStore,
-		placer:      e.placer,
-		backfill:    e.backfill,
-		estimator:   e.estimator,
-		admits:      e.admission.admits,
-		allClaimed:  e.reserver.allClaimed,
-		chooseParts: e.reserver.chooseParts,
+		env:              &e.env,
+		inventory:        e.inventory,
+		quota:            e.quota,
+		bookings:         e.bookings,
+		pools:            e.pools,
+		leases:           e.leases,
+		taskStore:        e.taskStore,
+		placer:           e.placer,
+		backfill:         e.backfill,
+		estimator:        e.estimator,
+		admits:           e.admission.admits,
+		onlyReasonToKeep: e.reserver.onlyReasonToKeep,
+		allClaimed:       e.reserver.allClaimed,
+		chooseParts:      e.reserver.chooseParts,
 	}
 }
 

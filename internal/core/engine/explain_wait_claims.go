@@ -122,8 +122,19 @@ func (ex *explainer) whyReserved(t *Task, parts []work.Part) work.Reason {
 			resources, ex.nameFor(owner, t), owner.Spec.Priority, ex.describeStart(r))
 		if r.IsOpen(ex.now) && !ex.mayPass(t, owner) {
 			reason.Msg += "; queue.reserve_after lets only batch jobs do that, and only if their tenant has used no more than that task's"
+		} else if waiting := ex.onlyReasonToKeep(r); waiting != nil && ex.mayPass(t, owner) {
+			reason.Msg += "; queue.reserve_after would let it pass, but not " + ex.whileQueued(waiting, t)
 		}
 		return reason
 	}
 	return work.Reason{}
+}
+
+// whileQueued is a clause that names the task for whose sake no job may pass a reservation.
+func (ex *explainer) whileQueued(waiting, recipient *Task) string {
+	what := "a notebook, shell or server"
+	if ex.runsToCompletion(waiting) {
+		what = "a wide job that was interrupted or has waited long"
+	}
+	return "while " + what + " is queued for such GPUs (" + ex.nameFor(waiting, recipient) + ")"
 }

@@ -24,30 +24,49 @@ func (ps *poolStore) delayEnd(t *Task) work.Time {
 
 func (t *Task) wasInterrupted() bool { return t.DrainedAttempts > 0 || t.InterruptedAttempts > 0 }
 
-// openUntil is until when t's reservation of parts is open. It is not open while t is expected to start within the delay
-// anyway, or while a notebook waits, which could not pass. A wide task behind t waits for the delay too, so it is not open
-// while such a task was interrupted, or has long been displaced. Otherwise each newcomer's delay could starve that task.
+// openUntil is until when t's reservation of parts is open. It is 0 if it is not open.
 func (rs *reserver) openUntil(t *Task, parts []work.Part) work.Time {
-	until, gpus := rs.pools.delayEnd(t), gpusOf(parts)
-	if until == 0 || len(gpus) == 0 {
+	until := rs.pools.delayEnd(t)
+	if until == 0 || len(gpusOf(parts)) == 0 {
 		return until
 	}
-	if rs.backfill.readyAt(t, parts, rs.backfill.expectedEnd) <= rs.now.Add(t.pool.ReserveAfter) {
-		return 0
-	}
-	mustNotWait := func(other *Task) bool {
-		isOverdue := other.FirstSince != 0 && rs.now.Sub(other.FirstSince) >= max(queue.MaxWaitForShare, t.pool.ReserveAfter)
-		couldStarve := (isOverdue || other.wasInterrupted()) && rs.minMilli(other) > 1000
-		if !couldStarve && rs.runsToCompletion(other) || !rs.mayBeFirst(other) {
-			return false
-		}
-		return slices.Contains(rs.cluster.CandidateModels(t.pool.Name, other.request()), rs.cluster.ModelOf(gpus[0])) &&
-			rs.placer.whyOverLimit(other).Code == "" && rs.cluster.Feasible(t.pool.Name, other.request(), true /* onlyUsable */)
-	}
-	if slices.ContainsFunc(rs.pools.subQueueHeads(t.pool), mustNotWait) {
+	if rs.isDueWithinDelay(t, parts) || rs.taskThatCloses(t, parts) != nil {
 		return 0
 	}
 	return until
+}
+
+// isDueWithinDelay reports whether t is expected to get parts within the delay anyway.
+func (rs *reserver) isDueWithinDelay(t *Task, parts []work.Part) bool {
+	return rs.backfill.readyAt(t, parts, rs.backfill.expectedEnd) <= rs.now.Add(t.pool.ReserveAfter)
+}
+
+// taskThatCloses returns a queued task for whose sake t's reservation of parts is not open, or nil. One such is a notebook,
+// which could not pass. A wide task behind t waits for the delay too, so another is one that was interrupted, or has long
+// been displaced. Otherwise each newcomer's delay could starve that task.
+func (rs *reserver) taskThatCloses(t *Task, parts []work.Part) *Task {
+	model := rs.cluster.ModelOf(gpusOf(parts)[0])
+	for _, other := range rs.pools.subQueueHeads(t.pool) {
+		isOverdue := other.FirstSince != 0 && rs.now.Sub(other.FirstSince) >= max(queue.MaxWaitForShare, t.pool.ReserveAfter)
+		couldStarve := (isOverdue || other.wasInterrupted()) && rs.minMilli(other) > 1000
+		if !couldStarve && rs.runsToCompletion(other) || !rs.mayBeFirst(other) {
+			continue
+		}
+		if slices.Contains(rs.cluster.CandidateModels(t.pool.Name, other.request()), model) &&
+			rs.placer.whyOverLimit(other).Code == "" && rs.cluster.Feasible(t.pool.Name, other.request(), true /* onlyUsable */) {
+			return other
+		}
+	}
+	return nil
+}
+
+// onlyReasonToKeep returns the queued task without which a reservation would be open, or nil. It changes nothing.
+func (rs *reserver) onlyReasonToKeep(r *Reservation) *Task {
+	t := rs.tasks[r.Task]
+	if r.preempts() || r.IsOpen(rs.now) || rs.pools.delayEnd(t) == 0 || len(gpusOf(r.Parts)) == 0 || rs.isDueWithinDelay(t, r.Parts) {
+		return nil
+	}
+	return rs.taskThatCloses(t, r.Parts)
 }
 
 // IsOpen reports whether batch jobs may still use the reservation's GPUs, as passesOpen says.
