@@ -296,7 +296,11 @@ func (s *supervisor) warnBeforeLimit(ctx context.Context, warning job.TimeSignal
 			continue
 		}
 		if time.Until(due) <= 0 {
-			proc.Signal(warning.Signal, processes(warning.To)...)
+			pids := processes(warning.To)
+			if len(pids) == 0 && warning.To == job.ToSteps && s.node == 0 { // The other nodes are often idle.
+				s.Errorf("--signal found no job step to signal on %s: start the program with srun, or write --signal=B:... to signal the script", s.hosts[0])
+			}
+			proc.Signal(warning.Signal, pids...)
 			return
 		}
 		pause = min(pause, time.Until(due))
