@@ -22,9 +22,12 @@ func checkTokenTenant(t work.Token) error {
 // namesakeNotice tells a person why their tenant is not named like them, until an admin has configured that tenant.
 func (s *server) namesakeNotice(c caller) string {
 	isPerson := c.Kind != auth.KindToken && c.Kind != auth.KindTask
-	if !isPerson || c.Tenant != work.NamesakeTenant || s.Loop.Auth().Tenants[c.Tenant].Source == work.FromConfig {
+	if !isPerson || c.Tenant != work.NamesakeTenant {
+		return ""
+	}
+	if t := s.Loop.Auth().Tenants[c.Tenant]; t.Source != work.FromDefaults && !t.HasNoQuota() { // An admin has set its quotas.
 		return ""
 	}
 	return "your tenant is " + work.NamesakeTenant + ", because the name " + work.ModelsTenant + " is reserved for the served models: " +
-		"an admin can set your quotas under that name, in the configuration's tenants"
+		"an admin can set your quotas under that name, with gpupool quota set or in the configuration's tenants"
 }

@@ -2,13 +2,38 @@ package api_test
 
 import (
 	"net/http"
+	"net/http/httptest"
 	"strings"
 	"testing"
 
 	"github.com/gpupool/gpupool/internal/core/engine"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/server/api"
+	"github.com/gpupool/gpupool/internal/server/auth"
 )
+
+func TestNamesakeIsWarnedUntilAnAdminSetsItsQuota(t *testing.T) {
+	w := start(t, options{change: func(c *api.Config) { c.CanRunAsUsers = true }})
+	person := auth.Identity{Kind: auth.KindUser, ID: "uid 1001", Name: "models", Owner: "uid 1001", Role: work.RoleTenant,
+		Tenant: work.NamesakeTenant, DefaultTenant: work.NamesakeTenant, User: &work.User{Name: "models", UID: 1001, GID: 1001}}
+	isWarned := func() bool {
+		r := httptest.NewRequestWithContext(auth.WithPeer(t.Context(), func() (auth.Identity, error) { return person, nil }),
+			"POST", "/v1/tasks", strings.NewReader(`{"command":["work"]}`))
+		r.Header.Set("Content-Type", "application/json")
+		answer := httptest.NewRecorder()
+		if w.handler.ServeHTTP(answer, r); answer.Code != http.StatusCreated {
+			t.Fatal(answer.Body)
+		}
+		return strings.Contains(answer.Body.String(), "is reserved for the served models")
+	}
+	before := isWarned()
+	if got := w.call(w.adminToken, "PUT", "/v1/tenants/"+work.NamesakeTenant, `{"limit_gpus":2}`); got.status != http.StatusOK {
+		t.Fatal(got.body)
+	}
+	if after := isWarned(); !before || after {
+		t.Errorf("warned before: %t; after: %t", before, after)
+	}
+}
 
 func TestModelsTenantHasNoMembers(t *testing.T) {
 	w := start(t, options{})
