@@ -105,6 +105,7 @@ type Intake struct {
 	terminating      map[work.TaskID]work.Termination // as last reported
 	warnedAt         map[ownerEvent]time.Time         // see warn
 	firstAnnotations map[types.UID]map[string]string  // of each gated pod, when it joined its group
+	lastTurn         map[turn]time.Time               // see nextFor
 	nextKueueList    time.Time
 }
 
@@ -127,6 +128,7 @@ func New(deps Deps, q site.Queue) *Intake {
 		claimCache:           map[string]podinfo.ClaimedGPUs{},
 		podRules:             map[string]work.PodRules{},
 		nodeSets:             map[string][]string{},
+		lastTurn:             map[turn]time.Time{},
 		warnedAt:             map[ownerEvent]time.Time{},
 		firstAnnotations:     map[types.UID]map[string]string{},
 	}

@@ -1,6 +1,7 @@
 package intake
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"strings"
@@ -17,32 +18,44 @@ const (
 	maxDispatchBackoff = 10 * time.Minute
 )
 
-// dispatchToNeighbours offers the longest-queued eligible Job to each available neighbour.
+// turn names a tenant's turn at a neighbour.
+type turn struct{ neighbour, tenant string }
+
+// dispatchToNeighbours offers a Job to each available neighbour.
 func (in *Intake) dispatchToNeighbours(ctx context.Context) {
 	for _, n := range in.RemoteJobs.Available() {
-		var next *podTask
-		for _, g := range in.groups { // map order is irrelevant: the oldest task is taken
-			// Only Jobs that can be suspended are sent, and only from the namespaces configured for this neighbour.
-			if g.SuspendField == nil || !slices.ContainsFunc(n.SourceNamespaces, func(namespace string) bool {
-				return strings.HasPrefix(g.Path, "/apis/batch/v1/namespaces/"+namespace+"/jobs/")
-			}) {
-				continue
-			}
-			for _, task := range g.tasks {
-				hasAllPods := task.incompleteSince.IsZero()
-				// A task on hold is not sent, whether a user or the intake has put it on hold.
-				eligible := task.Queued && !task.Held && hasAllPods && time.Now().After(task.nextDispatch)
-				if eligible && (next == nil || task.Task < next.Task) { // A lower ID means an older task.
-					next = task
-				}
-			}
-		}
-		if next != nil {
+		if next := in.nextFor(n); next != nil {
 			next.dispatchBackoff = min(max(2*next.dispatchBackoff, minDispatchBackoff), maxDispatchBackoff)
 			next.nextDispatch = time.Now().Add(next.dispatchBackoff)
 			in.dispatch(ctx, n, next)
 		}
 	}
+}
+
+// nextFor returns the task to offer to a neighbour, or nil. The tenants take turns, because a Job that does not fit
+// occupies the neighbour until it is returned. Each tenant offers its longest-queued eligible Job.
+func (in *Intake) nextFor(n multicluster.Neighbour) (next *podTask) {
+	goesFirst := func(a, b *podTask) bool { // A lower ID means an older task.
+		lastOfA, lastOfB := in.lastTurn[turn{n.Name, a.Tenant}], in.lastTurn[turn{n.Name, b.Tenant}]
+		return cmp.Or(lastOfA.Compare(lastOfB), cmp.Compare(a.Task, b.Task)) < 0
+	}
+	for _, g := range in.groups { // map order is irrelevant: goesFirst is a total order
+		// Only Jobs that can be suspended are sent, and only from the namespaces configured for this neighbour.
+		if g.SuspendField == nil || !slices.ContainsFunc(n.SourceNamespaces, func(namespace string) bool {
+			return strings.HasPrefix(g.Path, "/apis/batch/v1/namespaces/"+namespace+"/jobs/")
+		}) {
+			continue
+		}
+		for _, task := range g.tasks {
+			hasAllPods := task.incompleteSince.IsZero()
+			// A task on hold is not sent, whether a user or the intake has put it on hold.
+			eligible := task.Queued && !task.Held && hasAllPods && time.Now().After(task.nextDispatch)
+			if eligible && (next == nil || goesFirst(task, next)) {
+				next = task
+			}
+		}
+	}
+	return next
 }
 
 // dispatch puts a task on hold and sends its Job to a neighbour, unless the Job depends on this cluster. The hold
@@ -54,6 +67,7 @@ func (in *Intake) dispatch(ctx context.Context, to multicluster.Neighbour, task 
 			return false
 		}
 		task.heldByIntake = true
+		in.lastTurn[turn{to.Name, task.Tenant}] = time.Now()
 		// Mark the task as lacking pods, because fillVacancies releases the holds of only such tasks. If the Job comes
 		// back, the task can then start here.
 		task.incompleteSince = time.Now()

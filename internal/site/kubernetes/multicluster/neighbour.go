@@ -44,20 +44,21 @@ const (
 // dispatch tracks a Job that was sent to a neighbour, from the decision to send it until none of its pods can still be
 // running there.
 type dispatch struct {
-	neighbour      string
-	job            *batchv1.Job
-	labelled       atomic.Bool // the patch that sets LabelNeighbour has been sent
-	allPodsStarted atomic.Bool // of the copy
+	neighbour string
+	job       *batchv1.Job
+	labelled  atomic.Bool // the patch that sets LabelNeighbour has been sent
+	admitted  atomic.Bool // each pod of the copy has run a container, perhaps only an init container
 
 	// Only the neighbour's goroutine uses the following fields.
 
-	dispatchedAt  time.Time
-	remoteUID     types.UID // of the copy
-	resumeSent    bool      // the patch that resumes the copy may have arrived
-	hasStartTime  bool      // the copy's status.startTime has been seen
-	leaseEnd      time.Time // the copy has ended by then, unless its lease is extended
-	endReason     string    // why the dispatch is ending; "" while it continues
-	resultsCopied bool      // the copy's result is on the local pods
+	dispatchedAt   time.Time
+	remoteUID      types.UID // of the copy
+	resumeSent     bool      // the patch that resumes the copy may have arrived
+	hasStartTime   bool      // the copy's status.startTime has been seen
+	leaseEnd       time.Time // the copy has ended by then, unless its lease is extended
+	endReason      string    // why the dispatch is ending; "" while it continues
+	allPodsStarted bool      // none is pending any more, so none can fail to start
+	resultsCopied  bool      // the copy's result is on the local pods
 }
 
 // neighbour reconciles the Jobs that were dispatched to one cluster.
@@ -258,7 +259,7 @@ func (n *neighbour) extendLease(ctx context.Context, d *dispatch, remoteJob *bat
 // checkAdmission checks whether a copy's pods have started. If the neighbour has no capacity, the dispatch ends so that
 // another Job can be tried.
 func (n *neighbour) checkAdmission(ctx context.Context, d *dispatch) error {
-	if d.allPodsStarted.Load() {
+	if d.allPodsStarted {
 		return nil
 	}
 	pods, err := n.remote.PodsOfJob(ctx, n.namespace, remoteJobName(d.job))
@@ -266,13 +267,15 @@ func (n *neighbour) checkAdmission(ctx context.Context, d *dispatch) error {
 		return err
 	}
 
-	bound, started := 0, true
+	bound, begun, started := 0, true, true
 	for _, p := range pods {
 		if p.Spec.NodeName != "" {
 			bound++
 		}
 		started = started && p.Status.Phase != corev1.PodPending
-		for _, s := range p.Status.ContainerStatuses { // Look for start errors, such as an image that only this cluster has.
+		begun = begun && (p.Status.Phase != corev1.PodPending || slices.ContainsFunc(p.Status.InitContainerStatuses, hasRun))
+		// Look for start errors, such as an image that only this cluster has.
+		for _, s := range slices.Concat(p.Status.InitContainerStatuses, p.Status.ContainerStatuses) {
 			if w := s.State.Waiting; w != nil && podinfo.IsStartError(w.Reason) {
 				d.endReason = "it cannot start there: " + w.Reason
 				return nil
@@ -285,15 +288,22 @@ func (n *neighbour) checkAdmission(ctx context.Context, d *dispatch) error {
 		wantedPods = min(wantedPods, int(*completions))
 	}
 	switch {
-	case bound >= wantedPods && !started: // Its images are being pulled.
+	case bound >= wantedPods && !begun: // Its images are being pulled.
 	case bound >= wantedPods:
-		d.allPodsStarted.Store(true)
+		d.allPodsStarted = started
+		if d.admitted.Swap(true) {
+			break
+		}
 		n.local.setStatus(ctx, d.job, "RunsIn-"+n.Name,
 			"runs in the cluster "+n.Name+", as job "+remoteJobName(d.job)+" of its namespace "+n.namespace)
 	case n.listedAt.Sub(d.dispatchedAt) > admissionTimeout:
 		d.endReason = "that cluster has no capacity now"
 	}
 	return nil
+}
+
+func hasRun(s corev1.ContainerStatus) bool {
+	return s.State.Running != nil || s.State.Terminated != nil || s.LastTerminationState.Terminated != nil
 }
 
 // copyResults copies the final status of the remote pods to the local pods. If the copy succeeded, all local pods

@@ -117,7 +117,7 @@ func (r *RemoteJobs) Available() (all []Neighbour) {
 	for _, n := range r.neighbours {
 		busy := n.unreachable.Load()
 		for _, d := range r.dispatched { // map order is irrelevant: any match will do
-			busy = busy || d.neighbour == n.Name && !d.allPodsStarted.Load()
+			busy = busy || d.neighbour == n.Name && !d.admitted.Load()
 		}
 		if !busy {
 			all = append(all, n.Neighbour)

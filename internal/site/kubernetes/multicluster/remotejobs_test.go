@@ -131,6 +131,16 @@ func TestCopyIsDeletedBeforeJobReturns(t *testing.T) {
 			f.remote.Reply("GET pods", list(kubetest.MakePod("remote").Waiting("ImagePullBackOff", "").Pod))
 			f.step("")
 		},
+		"it cannot start there: InvalidImageName": func(f *fixture) {
+			downloading := func(p *corev1.Pod) {
+				p.Status.InitContainerStatuses = []corev1.ContainerStatus{{State: corev1.ContainerState{Running: &corev1.ContainerStateRunning{}}}}
+			}
+			f.remote.Reply("GET pods", list(kubetest.MakePod("remote").BoundTo("n").Waiting("PodInitializing", "").With(downloading).Pod))
+			f.step("", patchPod)
+			unittest.Equal(f.t, "available while an init container runs", len(f.Available()), 1)
+			f.remote.Reply("GET pods", list(kubetest.MakePod("remote").BoundTo("n").Waiting("InvalidImageName", "").Pod))
+			f.step("")
+		},
 		"that cluster has no capacity": func(f *fixture) {
 			time.Sleep(admissionTimeout + 1)
 			f.step(patchCopy)
