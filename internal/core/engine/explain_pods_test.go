@@ -79,3 +79,17 @@ func TestLongGracePeriodIsNamed(t *testing.T) {
 		}
 	}
 }
+
+func TestRelaxedBudgetStartsAPass(t *testing.T) {
+	l := newFloorLab(t, 1, work.Floor{}, work.Tenant{Name: "b", GuaranteeGPUs: 1})
+	borrower := l.job(1, work.Spec{})
+	l.pass(l.now.Add(11 * time.Minute))
+	l.step(Protect{map[work.TaskID]bool{borrower.ID: true}})
+	owner := l.job(1, work.Spec{Tenant: "b"})
+	if !borrower.IsRunning() || owner.Reservation() != nil && owner.Reservation().preempts() {
+		t.Fatal("a protected task is preempted")
+	}
+	if l.step(Protect{}); !owner.IsRunning() && (owner.Reservation() == nil || !owner.Reservation().preempts()) {
+		t.Error("the owner does not preempt in the step that ends the protection")
+	}
+}

@@ -74,7 +74,17 @@ func (StatusNoted) Kind() string       { return "task.status" } // see PodBindin
 
 func (ev Rebind) apply(e *Engine)     { e.sites.rebind(ev.Bindings) }
 func (ev NoteStatus) apply(e *Engine) { e.sites.noteStatus(ev) }
-func (ev Protect) apply(e *Engine)    { e.pdbProtected = ev.Tasks }
+
+// apply starts a scheduling pass if a running task has lost its protection.
+func (ev Protect) apply(e *Engine) {
+	for id := range e.pdbProtected { // map order is irrelevant: any match has the same effect
+		if t := e.tasks[id]; t != nil && t.IsRunning() && !ev.Tasks[id] {
+			e.searchAgainFor(func(*Task) bool { return true })
+			break
+		}
+	}
+	e.pdbProtected = ev.Tasks
+}
 
 // rebind releases the slices of all misplaced members before any takes new ones, so that two pods
 // that were bound to each other's hosts can swap.

@@ -26,8 +26,13 @@ func (ev SetPodRules) apply(e *Engine) {
 	if len(changed) == 0 {
 		return
 	}
+	e.searchAgainFor(func(t *Task) bool { return changed[t.Spec.AdoptedWorkload] })
+}
+
+// searchAgainFor repeats some queued tasks' searches for victims at once, after a change that no fact records.
+func (e *Engine) searchAgainFor(isAffected func(*Task) bool) {
 	for _, t := range e.tasks { // map order is irrelevant: the iterations are independent
-		if t.IsQueued() && changed[t.Spec.AdoptedWorkload] { // A search that has failed may now succeed.
+		if t.IsQueued() && isAffected(t) {
 			t.nextPreemptAt = 0
 			t.failedSearch = failedSearch{}
 			e.pools.requestPass(t.pool)

@@ -86,3 +86,6 @@ func (limit TimeLimit) AppliesTo(s *Spec) bool {
 	return (len(limit.Tenants) == 0 || slices.Contains(limit.Tenants, s.Tenant)) &&
 		(limit.Class == "" || limit.Class == cmp.Or(s.Class, Training))
 }
+
+// DefaultMaxGrace is the longest grace period that a preemptor waits for, unless another is configured.
+const DefaultMaxGrace = 10 * time.Minute

@@ -95,7 +95,7 @@ func newCluster(a *kubeapi.Client, o Options) *Cluster {
 		o.Log = slog.New(slog.DiscardHandler)
 	}
 	o.StartTimeout = cmp.Or(o.StartTimeout, 5*time.Minute)
-	o.MaxGrace = cmp.Or(o.MaxGrace, 10*time.Minute)
+	o.MaxGrace = cmp.Or(o.MaxGrace, work.DefaultMaxGrace)
 	c := &Cluster{opts: o, api: a, recorders: podio.NewRecorders(a), owners: workload.NewOwners(a.GetJSON)}
 	c.nodes = inventory.New(o.Namespace, o.Tolerate, o.ExactDevices)
 	c.pods = members.NewTable(o.Installation, o.Namespace, c.nodes, members.Callbacks{

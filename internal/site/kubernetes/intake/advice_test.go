@@ -56,6 +56,15 @@ func TestLongGracePeriod(t *testing.T) {
 			}
 		})
 	}
+	scenario(t, "it runs already when the limit is lowered", job(1), func(f *fixture) {
+		f.MaxGrace = 2 * time.Hour
+		f.start("a")
+		f.observe(f.member("a", 0).RunningOn("n").With(func(p *corev1.Pod) { p.Spec.TerminationGracePeriodSeconds = new(int64(3600)) }))
+		f.expectWarned("may get only")
+		f.MaxGrace = 10 * time.Minute
+		f.expectWarned("may get only 10m", "Job", "Pod")
+		f.expectWarned("may get only")
+	})
 	scenario(t, "its true end is reported", job(1), func(f *fixture) {
 		f.start("a")
 		end := time.Now().Add(time.Hour)
@@ -69,6 +78,19 @@ func TestLongGracePeriod(t *testing.T) {
 }
 
 func TestBudgetInTheWay(t *testing.T) {
+	for policy, protectsUnready := range map[string]bool{"IfHealthyBudget": true, "AlwaysAllow": false} {
+		scenario(t, policy, replicaSet(1), func(f *fixture) {
+			f.start("a")
+			f.api.Reply("GET poddisruptionbudgets", `{"items": [{"metadata": {"namespace": "team"}, "spec": {"selector": {}, "unhealthyPodEvictionPolicy": "`+policy+`"}}]}`)
+			for ready, want := range map[corev1.ConditionStatus]bool{corev1.ConditionTrue: true, corev1.ConditionFalse: protectsUnready} {
+				f.observe(f.member("a", 0).RunningOn("n").With(func(p *corev1.Pod) {
+					p.Status.Conditions = []corev1.PodCondition{{Type: corev1.PodReady, Status: ready}}
+				}))
+				f.resyncAfter(time.Second)
+				unittest.Equal(f.t, "protected while ready is "+string(ready), f.queue.protected[1], want)
+			}
+		})
+	}
 	scenario(t, "is named", replicaSet(1), func(f *fixture) {
 		f.start("a")
 		f.api.Reply("GET poddisruptionbudgets", `{"items": [{"metadata": {"namespace": "team", "name": "serve", "uid": "b"}, "spec": {"selector": {}}}]}`)

@@ -49,7 +49,7 @@ func (in *Intake) syncDisruptionBudgets(ctx context.Context) {
 		allowed := budget.Status.DisruptionsAllowed
 		for _, member := range newestFirst {
 			pod := running[member]
-			if !budget.Selects(pod) {
+			if !budget.Covers(pod) {
 				continue
 			}
 			allowed--

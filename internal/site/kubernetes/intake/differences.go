@@ -27,7 +27,7 @@ const kueueListPause = 100
 func (in *Intake) warnOfDeadline(task *podTask, p *corev1.Pod) {
 	if g := in.groups[task.Name]; g != nil && g.DeadlineSeconds > 0 {
 		in.warnPod(p, fmt.Sprintf("its Job's deadline (activeDeadlineSeconds: %d) also runs while it is queued, so the Job can fail before it starts: "+
-			"to limit only the run time, move that field to the pod template's spec", g.DeadlineSeconds))
+			"to limit only the run time, move that field to the pod template's spec, and set backoffLimit: 0, or each retry gets that time again", g.DeadlineSeconds))
 	}
 }
 

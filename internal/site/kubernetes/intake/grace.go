@@ -23,6 +23,21 @@ func (in *Intake) warnOfShorterGrace(p *corev1.Pod, w workload.Workload) {
 	}
 }
 
+// warnRunningOfShorterGrace is warnOfShorterGrace for the pods that were queued under another limit, or by another release.
+func (in *Intake) warnRunningOfShorterGrace(ctx context.Context) {
+	for _, p := range in.Pods.Started() { // map order is irrelevant: the iterations are independent
+		if p.Annotations[podinfo.AnnotationAdopted] == "" || p.DeletionTimestamp != nil || podinfo.GracePeriod(p) <= in.MaxGrace {
+			continue
+		}
+		// A group that was recovered from the journal knows too little of its owner. The next resync tries again after an error.
+		w, err := in.workloadOf(ctx, p, time.Now().Add(-repeatEventsEvery))
+		if err != nil {
+			return
+		}
+		in.warnOfShorterGrace(p, w)
+	}
+}
+
 // reportObstacles tells the scheduler when the grace periods of terminating pods really end, and whether the budgets are known.
 func (in *Intake) reportObstacles(ctx context.Context) {
 	terminating := map[work.TaskID]work.Termination{}

@@ -73,6 +73,7 @@ func (in *Intake) advise(ctx context.Context) {
 	in.reportObstacles(ctx)
 	in.reportBudgets(ctx)
 	in.publishNamesakes(ctx)
+	in.warnRunningOfShorterGrace(ctx)
 	in.warnOfLateAnnotations()
 	in.warnOfJobsForKueue(ctx)
 }

@@ -3,6 +3,7 @@ package kubeapi
 import (
 	"context"
 	"encoding/json"
+	"slices"
 
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
@@ -13,13 +14,22 @@ import (
 // Budget is a PodDisruptionBudget.
 type Budget struct {
 	Metadata metav1.ObjectMeta
-	Spec     struct{ Selector *metav1.LabelSelector }
-	Status   struct{ DisruptionsAllowed int }
+	Spec     struct {
+		Selector                   *metav1.LabelSelector
+		UnhealthyPodEvictionPolicy string
+	}
+	Status struct{ DisruptionsAllowed int }
 }
 
-// Selects reports whether a pod is under the budget.
-func (b *Budget) Selects(p *corev1.Pod) bool {
-	return p.Namespace == b.Metadata.Namespace && podinfo.Selects(b.Spec.Selector, p.Labels)
+// Covers reports whether the eviction of a pod needs one of the budget's allowed disruptions. Under AlwaysAllow, that of
+// a pod which is not ready needs none (Create in Kubernetes' pkg/registry/core/pod/storage/eviction.go).
+func (b *Budget) Covers(p *corev1.Pod) bool {
+	if p.Namespace != b.Metadata.Namespace || !podinfo.Selects(b.Spec.Selector, p.Labels) {
+		return false
+	}
+	return b.Spec.UnhealthyPodEvictionPolicy != "AlwaysAllow" || slices.ContainsFunc(p.Status.Conditions, func(c corev1.PodCondition) bool {
+		return c.Type == corev1.PodReady && c.Status == corev1.ConditionTrue
+	})
 }
 
 // Reference names the budget as the object of an event.

@@ -75,7 +75,7 @@ func (e *Evictor) untrack(ctx context.Context, p *corev1.Pod) {
 func (e *Evictor) budgetsAllow(ctx context.Context, pods []*corev1.Pod) bool {
 	budgets, _ := e.api.ListBudgets(ctx, pods[0].Namespace) // The API server enforces them in any case.
 	return !slices.ContainsFunc(budgets, func(b kubeapi.Budget) bool {
-		selected := slices.DeleteFunc(slices.Clone(pods), func(p *corev1.Pod) bool { return !b.Selects(p) })
+		selected := slices.DeleteFunc(slices.Clone(pods), func(p *corev1.Pod) bool { return !b.Covers(p) })
 		return len(selected) > b.Status.DisruptionsAllowed
 	})
 }
