@@ -108,6 +108,8 @@ type Options struct {
 	Redis    func(context.Context) (where string, risks []string, e error) // checks Redis's durability; nil if the journal is a file
 	Server   func(context.Context) (url string, e error)                   // pings the server that uses Data; nil if none ever has
 	Journal  func(context.Context, string) error                           // verifies a journal file that no server has open
+
+	ExcludedGPUs []string // nvidia.exclude
 }
 
 type check struct {
@@ -128,6 +130,7 @@ func checks() []check {
 		{gpus, "allocation", (*hostChecker).checkAllocation},
 		{gpus, "queries", (*hostChecker).checkQueries},
 		{gpus, "nvlink", (*hostChecker).checkNVLink},
+		{gpus, "display", (*hostChecker).checkDisplayCard},
 		{sharing, "mig", (*hostChecker).checkMIG},
 		{sharing, "mig-clients", (*hostChecker).checkMIGClients},
 		{sharing, "mig-nodes", (*hostChecker).checkMIGNodes},

@@ -73,6 +73,8 @@ func Examine(ctx context.Context, o admin.DoctorOptions, driverRoot string, prob
 		Server:   serverCheck(o, &server),
 		Journal:  readJournal,
 		Redis:    redisCheck(o.Config.Journal),
+
+		ExcludedGPUs: o.Config.NVIDIA.Exclude,
 	})
 	report.AddServer(server)
 	return report, nil

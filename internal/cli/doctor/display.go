@@ -1,0 +1,35 @@
+package doctor
+
+import (
+	"slices"
+	"strconv"
+	"strings"
+)
+
+// maxDisplayCardMiB is the most memory of a card that is taken to be there for a monitor. A T4 has twice as much.
+const maxDisplayCardMiB = 8 << 10
+
+// checkDisplayCard warns of a small GPU beside far larger ones, because a job that names no kind can get it.
+func (hc *hostChecker) checkDisplayCard() Result {
+	excluded := slices.Clone(hc.opts.ExcludedGPUs)
+	managed := slices.DeleteFunc(slices.Clone(hc.gpus), func(g GPU) bool {
+		return slices.Contains(excluded, strconv.Itoa(g.Index)) || slices.Contains(excluded, g.UUID)
+	})
+	var largestMiB int64
+	for _, g := range managed {
+		largestMiB = max(largestMiB, g.MemoryMiB)
+	}
+	var small []string
+	for _, g := range managed {
+		if g.MemoryMiB > 0 && g.MemoryMiB <= maxDisplayCardMiB && g.MemoryMiB*5/2 <= largestMiB {
+			small = append(small, "GPU "+strconv.Itoa(g.Index)+" ("+g.Name+", "+strconv.FormatInt(ceilGiB(g.MemoryMiB), 10)+" GiB)")
+			excluded = append(excluded, strconv.Itoa(g.Index))
+		}
+	}
+	if len(small) == 0 {
+		return skip("no GPU is far smaller than the others")
+	}
+	return warn("%s has far less memory than the largest GPU (%d GiB), but a job that names no kind can get it",
+		strings.Join(small, " and "), ceilGiB(largestMiB)).
+		withFix("nvidia: {exclude: [" + strings.Join(excluded, ", ") + "]}    # in the configuration, if it only drives a display; then restart the server")
+}
