@@ -16,10 +16,13 @@ components:
           format: int64
           minimum: 0
           type: integer
+        kind:
+          description: Model of its GPUs, if it named one or its pool has several
+          type: string
         pool:
           type: string
         problem:
-          description: Which of its GPUs are out of service, and could not be replaced yet. Its own tenant and operators also learn which GPUs it has lost, and which are open to other tenants
+          description: Which of its GPUs are out of service, and could not be replaced yet. Its own tenant and operators also learn which GPUs it has lost, whether it has moved to another kind, and which are open to other tenants
           type: string
         tenant:
           type: string
@@ -64,6 +67,12 @@ components:
           maximum: 100000
           minimum: 1
           type: integer
+        kind:
+          description: "Model of the GPUs, as after the colon in a task's gpus; default: any"
+          maxLength: 256
+          type:
+            - string
+            - "null"
         pool:
           description: As for a task
           maxLength: 128

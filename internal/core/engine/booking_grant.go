@@ -3,7 +3,9 @@ package engine
 import (
 	"cmp"
 	"errors"
+	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/engine/booking"
@@ -38,6 +40,10 @@ func (bp *bookingPolicy) book(ev Book) error {
 		return work.Invalidf("a booking needs at least one GPU and a positive duration")
 	}
 
+	if inPool := bp.cluster.Kinds(p.Name); ev.Kind != "" && len(bp.allowedKinds(ev)) == 0 {
+		return work.Invalidf("pool %s has no GPU of the kind %q: its kinds are %s", p.Name, ev.Kind, cmp.Or(strings.Join(inPool, ", "), "not known yet"))
+	}
+
 	ev.From = max(ev.From, bp.now)
 	b, refusal := bp.plan(ev)
 	if refusal != nil {
@@ -51,29 +57,40 @@ func (bp *bookingPolicy) book(ev Book) error {
 	return nil
 }
 
+// allowedKinds returns the models of its pool that a request names.
+func (bp *bookingPolicy) allowedKinds(ev Book) []string {
+	inPool := bp.cluster.Kinds(ev.Pool)
+	return slices.DeleteFunc(work.Kinds(ev.Kind, inPool), func(key string) bool { return !slices.Contains(inPool, key) })
+}
+
 // plan returns the booking that a valid request would get. It changes nothing.
 func (bp *bookingPolicy) plan(ev Book) (*work.Booking, error) {
 	p := bp.pools.byName[ev.Pool]
 	b := &work.Booking{ID: bp.bookings.NextID(), Tenant: ev.Tenant, Pool: p.Name, From: ev.From, To: ev.From.Add(ev.Duration), By: ev.By}
-	b.ByOperator = ev.Operator
+	b.ByOperator, b.AllowedKinds = ev.Operator, bp.allowedKinds(ev)
+	wanted := fmt.Sprint(ev.GPUs, " GPUs")
+	if ev.Kind != "" {
+		wanted += " of the kind " + strings.Join(b.AllowedKinds, " or ")
+	}
 	if err := bp.checkLimits(p, bp.quota.Tenant(ev.Tenant), b, ev.GPUs); err != nil {
 		return nil, err
 	}
 
 	gpus := bp.chooseGPUs(b, ev.GPUs, false /* spareReserved */)
 	if len(gpus) < ev.GPUs {
-		return nil, work.Conflictf("cannot book %d GPUs: only %d are available in pool %s at that time; "+
+		return nil, work.Conflictf("cannot book %s: only %d are available in pool %s at that time; "+
 			"gpupool book lists other bookings; a booking has GPUs of one kind, spares the models' floor, and never preempts a task that has already started, "+
 			"so it gets GPUs only if their tasks' time limits end in time",
-			ev.GPUs, len(gpus), p.Name)
+			wanted, len(gpus), p.Name)
 	}
 	if !ev.Operator && bp.beginsWithinADay(b) {
 		if gpus = bp.chooseGPUs(b, ev.GPUs, true /* spareReserved */); len(gpus) < ev.GPUs {
-			return nil, work.Conflictf("cannot book %d GPUs: only %d are available in pool %s at that time, because others are reserved "+
-				"for a queued task of another tenant; only an operator can book those less than a day ahead", ev.GPUs, len(gpus), p.Name)
+			return nil, work.Conflictf("cannot book %s: only %d are available in pool %s at that time, because others are reserved "+
+				"for a queued task of another tenant; only an operator can book those less than a day ahead", wanted, len(gpus), p.Name)
 		}
 	}
 	b.GPUs = gpus
+	b.Kind = bp.kindToShow(b)
 	if bp.beginsWithinADay(b) {
 		*b = bp.fitToLimit(*b)
 	}
@@ -91,6 +108,17 @@ func (bp *bookingPolicy) plan(ev Book) (*work.Booking, error) {
 	}
 	return b, nil
 }
+
+// kindToShow returns the model of a booking's GPUs, or "" if that goes without saying.
+func (en *env) kindToShow(b *work.Booking) string {
+	if len(b.GPUs) == 0 || b.GPUs[0] >= len(en.cluster.GPUs) || len(en.cluster.Kinds(b.Pool)) < 2 && len(b.AllowedKinds) == 0 {
+		return b.Kind
+	}
+	return cmp.Or(b.Kind, en.gpuAt(b.GPUs[0]).Model)
+}
+
+// KindOfBooking returns the model of a booking's GPUs, if it named one or its pool has several.
+func (e *Engine) KindOfBooking(b *work.Booking) string { return e.kindToShow(b) }
 
 // forbidsReservedTask reports whether a booking would use up what the guaranteed quotas leave to another tenant's
 // non-preemptible task, for which GPUs are reserved.
@@ -188,7 +216,7 @@ func (bp *bookingPolicy) chooseGPUs(b *work.Booking, n int, spareReserved bool) 
 	mayHave := bp.bookableBy(b, n, spareReserved)
 	tried := map[string]bool{}
 	for _, first := range bp.cluster.GPUs {
-		if !tried[first.Model] {
+		if !tried[first.Model] && (len(b.AllowedKinds) == 0 || slices.Contains(b.AllowedKinds, first.Model)) {
 			tried[first.Model] = true
 			allowed := func(g int) bool { return bp.gpuAt(g).Model == first.Model && mayHave(g) }
 			if gpus := bp.chooseAmong(b, n, allowed); len(gpus) > len(best) {

@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"cmp"
 	"slices"
 
 	"github.com/gpupool/gpupool/internal/core/engine/booking"
@@ -22,6 +23,9 @@ func (bp *bookingPolicy) leaveUnusableGPUs() (changed bool) {
 		if len(unusable) > 0 {
 			moved.GPUs = bp.replacementFor(b, unusable)
 		}
+		if !slices.Equal(moved.GPUs, b.GPUs) {
+			bp.noteKind(&moved, b.GPUs)
+		}
 		moved.UnusableGPUs = bp.unusableGPUs(b, moved.GPUs)
 		moved.OpenGPUs = slices.DeleteFunc(slices.Clone(b.OpenGPUs), func(g int) bool { return !slices.Contains(moved.GPUs, g) })
 		if !slices.Equal(moved.GPUs, b.GPUs) || !slices.Equal(moved.UnusableGPUs, b.UnusableGPUs) {
@@ -30,6 +34,20 @@ func (bp *bookingPolicy) leaveUnusableGPUs() (changed bool) {
 		}
 	}
 	return changed
+}
+
+// noteKind records the model of a booking that has moved away from some GPUs.
+func (bp *bookingPolicy) noteKind(moved *work.Booking, before []int) {
+	modelOf := func(gpus []int) string {
+		if i := slices.IndexFunc(gpus, func(n int) bool { return n < len(bp.cluster.GPUs) }); i >= 0 {
+			return bp.gpuAt(gpus[i]).Model
+		}
+		return ""
+	}
+	if from, to := cmp.Or(moved.Kind, modelOf(before)), modelOf(moved.GPUs); from != to && from != "" {
+		moved.MoveToKind(from, to)
+	}
+	moved.Kind = bp.kindToShow(moved)
 }
 
 // unusableGPUs lists those of gpus that are gone or out of service. A cordon lets tasks run on, so a GPU that a booking's

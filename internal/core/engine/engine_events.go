@@ -166,7 +166,8 @@ type (
 		From         work.Time
 		Duration     time.Duration
 		By           string
-		Operator     bool // may take GPUs that are reserved for a queued task
+		Operator     bool   // may take GPUs that are reserved for a queued task
+		Kind         string // of the GPUs, as work.Kinds reads it; "" for any
 	}
 	// Unbook cancels an advance reservation.
 	Unbook struct {

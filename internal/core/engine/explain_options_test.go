@@ -70,7 +70,7 @@ func (a advisedPool) disturb() {
 	case 0:
 		a.step(SetGPUVerdict{GPU: r.IntN(4), Action: pickOf(r, "", gpu.VerdictCordon, gpu.VerdictCordon), By: "an admin"})
 	case 1:
-		a.step(Book{pickOf(r, "a", "b"), "p", 1 + r.IntN(2), a.now.Add(a.minutes(600)), time.Hour, "its owner", false})
+		a.step(Book{pickOf(r, "a", "b"), "p", 1 + r.IntN(2), a.now.Add(a.minutes(600)), time.Hour, "its owner", false, ""})
 	case 2:
 		s := work.Spec{Tenant: "b", Class: work.Interactive, Request: work.Request{GPUs: 1}}
 		s.OnIdle = work.IdlePark

@@ -132,7 +132,7 @@ func TestGuaranteeWaitsForAMoveUntilItIsDue(t *testing.T) {
 
 func TestBookingIsNotBlamedOnJobs(t *testing.T) {
 	l := newFloorLab(t, 1, work.Floor{})
-	l.step(Book{"a", "p", 1, l.now, time.Hour, "ann", false})
+	l.step(Book{"a", "p", 1, l.now, time.Hour, "ann", false, ""})
 	l.says(l.e.JobsInTheWay(l.worker().ID).String(), "booked for jobs until "+l.e.Bookings()[0].To.Text())
 }
 

@@ -88,7 +88,7 @@ func (l *lab) act() {
 		l.submitSome()
 	}
 	if l.rng.IntN(100) == 0 {
-		l.try(func() { l.step(Book{"b", "p", 1, l.now.Add(l.minutes(600)), time.Hour, "b", false}) })
+		l.try(func() { l.step(Book{"b", "p", 1, l.now.Add(l.minutes(600)), time.Hour, "b", false, ""}) })
 	}
 	for _, t := range l.e.Tasks() {
 		if t.Spec.Class != work.Interactive || t.Lease() == nil {

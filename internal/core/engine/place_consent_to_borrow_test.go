@@ -74,7 +74,7 @@ func TestBorrowerOfAnEarlierReleaseKeepsItsTerms(t *testing.T) {
 func TestBookingNeedsConsentInItsLastDay(t *testing.T) {
 	for ahead, want := range map[time.Duration]work.State{25 * time.Hour: work.StateRunning, 23 * time.Hour: work.Queued} {
 		l := newFloorLab(t, 1, work.Floor{})
-		l.step(Book{"b", "p", 1, l.now.Add(ahead), time.Hour, "b", false})
+		l.step(Book{"b", "p", 1, l.now.Add(ahead), time.Hour, "b", false, ""})
 		l.expect(want, l.job(1, work.Spec{}))
 	}
 }
@@ -88,7 +88,7 @@ func TestOptionsStartTheTask(t *testing.T) {
 	}{
 		{"behind a time limit", func(l floorLab) { l.job(1, work.Spec{MaxRuntime: 3 * time.Hour}); l.job(2, work.Spec{Tenant: "b"}) }, 179 * time.Minute},
 		{"behind no limit", func(l floorLab) { l.job(1, work.Spec{}); l.job(2, work.Spec{Tenant: "b"}) }, time.Hour},
-		{"before a booking", func(l floorLab) { l.step(Book{"b", "p", 2, l.now.Add(2 * time.Hour), time.Hour, "b", false}) }, 118 * time.Minute},
+		{"before a booking", func(l floorLab) { l.step(Book{"b", "p", 2, l.now.Add(2 * time.Hour), time.Hour, "b", false, ""}) }, 118 * time.Minute},
 		{"beside a parked task", func(l floorLab) { l.job(1, work.Spec{}); l.parkedNotebook() }, 0},
 	} {
 		want, followed := "; submitted again with --requeue, it would start now", []work.Spec{agreeing()}

@@ -112,7 +112,7 @@ func (n *neighbourhood) misbehave() {
 		n.try(func() { n.step(ChangeSpec{Task: some(), MaxRuntime: new(pickOf(n.rng, 0, 48*time.Hour)), By: "them"}) })
 	case what == 7 && n.booking:
 		n.try(func() {
-			n.step(Book{pickOf(n.rng, "b", "c", "d"), "p", 1 + n.rng.IntN(8), n.now.Add(n.minutes(150) - time.Minute), n.minutes(120), "them", false})
+			n.step(Book{pickOf(n.rng, "b", "c", "d"), "p", 1 + n.rng.IntN(8), n.now.Add(n.minutes(150) - time.Minute), n.minutes(120), "them", false, ""})
 		})
 	case what == 8:
 		n.try(func() { n.step(pickOf[Event](n.rng, Cancel{Task: some(), By: "them"}, Requeue{some(), "them"})) })

@@ -333,7 +333,7 @@ func (f fullPool) act() {
 	}
 	switch n := f.rng.IntN(40); {
 	case n == 0:
-		events = []Event{Book{"b", "p", 1, f.now.Add(f.minutes(3000)), time.Hour, "b", false}}
+		events = []Event{Book{"b", "p", 1, f.now.Add(f.minutes(3000)), time.Hour, "b", false, ""}}
 	case n == 1:
 		g := f.rng.IntN(len(f.e.cluster.GPUs))
 		f.try(func() { f.step(SetGPUVerdict{GPU: g, Action: gpu.VerdictDrain, By: "an admin"}) })

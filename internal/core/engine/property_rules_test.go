@@ -23,7 +23,7 @@ func (w *world) bookEvent() Event {
 		return Unbook{uint64(w.rules.IntN(5)), "ann"}
 	}
 	from := w.now.Add(time.Duration(w.rules.IntN(6)*w.rules.IntN(20)) * time.Minute)
-	return Book{[]string{"a", "b", "c"}[w.rules.IntN(3)], []string{"main", "rest"}[w.rules.IntN(2)], 1 + w.rules.IntN(3), from, time.Duration(1+w.rules.IntN(30)) * time.Minute, "ann", false}
+	return Book{[]string{"a", "b", "c"}[w.rules.IntN(3)], []string{"main", "rest"}[w.rules.IntN(2)], 1 + w.rules.IntN(3), from, time.Duration(1+w.rules.IntN(30)) * time.Minute, "ann", false, ""}
 }
 
 // ruleEvent draws a change to a task.

@@ -239,7 +239,7 @@ func (s *scenario) event(t *testing.T, d *datadriven.TestData) Event {
 		var in, lasts time.Duration
 		duration(t, d, "in", &in)
 		duration(t, d, "for", &lasts)
-		return Book{d.CmdArgs[0].Key, s.e.pools.all[0].Name, number(t, d, 1), s.now.Add(in), lasts, "ann", false}
+		return Book{d.CmdArgs[0].Key, s.e.pools.all[0].Name, number(t, d, 1), s.now.Add(in), lasts, "ann", false, ""}
 	case "unbook": // NUMBER
 		return Unbook{uint64(number(t, d, 0)), "ann"}
 	case "mode": // POOL MODE

@@ -133,9 +133,16 @@ func (c *Cluster) describeShapes(pool string, onlyUsable bool) string {
 // it comes from a manifest, whose author has no flags to change.
 func (c *Cluster) InfeasibleError(pool string, r work.Request, isPod bool) error {
 	maxPerHost, total := 0, 0 // GPUs in one host, and in the pool
+	maxOfOneKind := 0         // in one host
 	for _, s := range c.lookupPool(pool).shapes {
 		maxPerHost = max(maxPerHost, s.gpusPerHost())
 		total += s.hostCount * s.gpusPerHost()
+		byKind := map[string]int{}
+		for i, m := range s.models {
+			key := c.models[m].Model.Key
+			byKind[key] += s.gpusByModel[i]
+			maxOfOneKind = max(maxOfOneKind, byKind[key])
+		}
 	}
 
 	advice := "request less, or use another pool"
@@ -155,6 +162,8 @@ func (c *Cluster) InfeasibleError(pool string, r work.Request, isPod bool) error
 		}
 	case r.GPUs > 0 && c.fitsEmptyHosts(c.lookupPool(pool), c.CandidateModels(pool, r), r, false /* onlyUsable */) && len(r.Indexes) == 0:
 		advice = "all members need GPUs of the same model; request less, or use another pool"
+	case r.GPUs <= maxPerHost && r.GPUs > maxOfOneKind && len(r.Models) == 0:
+		advice = fmt.Sprintf("a job cannot mix kinds of GPU, and a host has at most %d of one kind; request fewer GPUs, or use another pool", maxOfOneKind)
 	case r.GPUs <= maxPerHost: // The number of GPUs is not the problem.
 	case r.GPUs <= total && r.MemberCount() == 1:
 		advice = "request fewer GPUs on each host, or spread them over hosts with --members"

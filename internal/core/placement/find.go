@@ -45,6 +45,21 @@ func (c *Cluster) CandidateModels(pool string, r work.Request) []int {
 	return c.lookupPool(pool).appendCandidateModels(nil, &r)
 }
 
+// Kinds returns the keys by which a request can name the GPUs of a pool, smallest first. Models that differ only in their
+// capabilities share a key.
+func (c *Cluster) Kinds(pool string) (keys []string) {
+	p := c.lookupPool(pool)
+	for _, m := range p.modelsByMemory {
+		model := &p.byModel[m].geo.Model
+		for _, key := range []string{model.MIGOnlyBaseKey, model.Key} {
+			if p.byModel[m].hostCount > 0 && key != "" && !slices.Contains(keys, key) {
+				keys = append(keys, key)
+			}
+		}
+	}
+	return keys
+}
+
 func (p *poolIndex) appendCandidateModels(models []int, r *work.Request) []int {
 	if r.NeedsNoGPU() {
 		return models

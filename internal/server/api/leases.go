@@ -54,6 +54,7 @@ func (s *leaseAPI) createLease(ctx context.Context, in *struct {
 		return nil, err
 	}
 	spec.Trace = in.trace()
+	s.resolveKinds(&spec, in.Body.GPUs)
 	out, err := s.submitSpec(ctx, spec, in.Key, nil)
 	return created(out.Lease, "/v1/leases/", out.Lease.ID), err
 }

@@ -63,6 +63,7 @@ func (s *taskAPI) submitTask(ctx context.Context, in *struct {
 		return nil, err
 	}
 	spec.Trace = in.trace()
+	s.resolveKinds(&spec, in.Body.GPUs)
 	s.addHostDefaults(&spec.Request)
 	out, err := s.submitSpec(ctx, spec, in.Key, in.Body.Shell)
 	out.Task.Notice = joinNotes(out.Task.Notice, s.namesakeNotice(callerFrom(ctx)))

@@ -175,7 +175,7 @@ func describeCluster(f engine.Fact) string {
 		return fmt.Sprintf("pool %s is configured, mode %s", f.Pool.Name, f.Pool.Mode)
 	case engine.Booked:
 		b := f.Booking
-		text := fmt.Sprintf("%s has booked %s from %s to %s", b.Tenant, work.GPUList(b.GPUs), b.From.Text(), b.To.Text())
+		text := fmt.Sprintf("%s has booked %s from %s to %s", b.Tenant, work.BookedGPUs(b.GPUs, b.Kind), b.From.Text(), b.To.Text())
 		if problem := b.ProblemForOwner(); problem != "" {
 			text += "; " + problem
 		}

@@ -33,6 +33,13 @@ func (r Reader) Capacity(pool string) (gpuMilli int, cpuMilli, memMiB int64) {
 	return st.Cluster().Capacity(pool)
 }
 
+// Kinds lists the keys by which a request can name a pool's GPUs.
+func (r Reader) Kinds(pool string) []string {
+	st := r.lock()
+	defer st.Unlock()
+	return st.Cluster().Kinds(pool)
+}
+
 // CandidateModels lists the GPU models of a pool that can satisfy a request, on the hosts that it names.
 func (r Reader) CandidateModels(pool string, request work.Request) (models []gpu.Model) {
 	st := r.lock()

@@ -235,7 +235,8 @@ func (r Reader) Bookings(scope Scope) (all []apitype.Booking) {
 		if scope.Includes(b.Tenant) {
 			problem = b.ProblemForOwner()
 		}
-		all = append(all, apitype.Booking{ID: b.ID, Tenant: b.Tenant, Pool: b.Pool, GPUs: b.GPUs, From: from.Std(), To: to.Std(), Problem: problem})
+		all = append(all, apitype.Booking{ID: b.ID, Tenant: b.Tenant, Pool: b.Pool, GPUs: b.GPUs, From: from.Std(), To: to.Std(),
+			Kind: st.KindOfBooking(&b), Problem: problem})
 	}
 	return all
 }

@@ -1,0 +1,29 @@
+package work
+
+import (
+	"slices"
+	"testing"
+)
+
+func TestShortNamesOfKinds(t *testing.T) {
+	const a100, rtx4090, a6000, pro = "A100-80GB", "GeForce-RTX-4090-24GB", "RTX-A6000-48GB", "RTX-PRO-6000-Blackwell"
+	mixed := []string{a100, rtx4090, a6000}
+	for _, c := range []struct {
+		request    string
+		pool, want []string
+	}{
+		{"2", mixed, nil},
+		{"1:4090", mixed, []string{rtx4090}},
+		{"rtx4090:1", mixed, []string{rtx4090}},
+		{"1:RTX_4090|a100", mixed, []string{rtx4090, "A100-40GB", a100}},
+		{"1:RTX", mixed, []string{rtx4090, a6000}},
+		{"1:RTX", []string{pro, rtx4090}, []string{pro}}, // The family's name matches, so it is not a short one.
+		{"1:A10", mixed, []string{"A10"}},
+		{"1:409", mixed, []string{"409"}},
+		{"1:-", mixed, []string{"-"}},
+	} {
+		if got := KindsOf(c.request, c.pool); !slices.Equal(got, c.want) {
+			t.Errorf("%s in %q: got %q, want %q", c.request, c.pool, got, c.want)
+		}
+	}
+}
