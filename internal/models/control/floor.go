@@ -138,17 +138,33 @@ func (f *floor) update(now work.Time, l poolLoad) *work.Floor {
 	if len(l.models) == 0 {
 		return nil
 	}
-	if f.usedAt == 0 && l.held > 0 { // An earlier release, which stored no floor, has left workers.
-		f.usedAt, f.minutes = now, []float64{restoredMinutes}
-	}
-	out := &work.Floor{UsedAt: f.usedAt - f.usedAt%work.Time(time.Hour), PinnedWorkers: l.pinnedWorkers(), EmptyWorkers: l.empty, Request: l.models[0].Class.Request}
+	f.adoptWorkersWithoutFloor(now, l)
 	used := slices.DeleteFunc(slices.Clone(l.models), func(d schedule.Demand) bool { return !f.counts(now, d) })
-	pinned := slices.DeleteFunc(slices.Clone(used), func(d schedule.Demand) bool { return !d.Pinned })
 	regular := slices.DeleteFunc(slices.Clone(used), func(d schedule.Demand) bool { return !d.Pinned && d.Minutes <= triedMinutes })
-	least, most := oneWorkerEach(regular), 0.0
+	out, least := f.describeModels(l, used, regular)
+	f.recordLoad(now, l, regular)
+
+	most := 0.0
 	for _, d := range used {
 		most += float64(d.MaxReplicas*d.Class.Milli) / 1000
 	}
+	f.size = max(min(f.regularNeed(), ceil(most)), least)
+	out.GPUs, out.Needed, out.Busy = f.size, f.neededLately(now), now > f.idleAt.Add(busyAfter)
+	return out
+}
+
+// adoptWorkersWithoutFloor keeps a GPU for the workers of an earlier release, which stored no floor.
+func (f *floor) adoptWorkersWithoutFloor(now work.Time, l poolLoad) {
+	if f.usedAt == 0 && l.held > 0 {
+		f.usedAt, f.minutes = now, []float64{restoredMinutes}
+	}
+}
+
+// describeModels returns what follows for the floor from the models' shapes and pins, whatever their load. least is the
+// fewest GPUs on which they can answer.
+func (f *floor) describeModels(l poolLoad, used, regular []schedule.Demand) (out *work.Floor, least int) {
+	out = &work.Floor{UsedAt: f.usedAt - f.usedAt%work.Time(time.Hour), PinnedWorkers: l.pinnedWorkers(), EmptyWorkers: l.empty, Request: l.models[0].Class.Request}
+	least = oneWorkerEach(regular)
 	byWidth := func(a, b schedule.Demand) int { return a.Class.Milli - b.Class.Milli }
 	if len(regular) > 0 {
 		out.Request = slices.MaxFunc(regular, byWidth).Class.Request
@@ -156,17 +172,20 @@ func (f *floor) update(now work.Time, l poolLoad) *work.Floor {
 		narrowest := slices.MinFunc(used, byWidth)
 		out.Request, least = narrowest.Class.Request, oneWorkerEach([]schedule.Demand{narrowest})
 	}
-	if len(pinned) > 0 {
+	if pinned := slices.DeleteFunc(slices.Clone(used), func(d schedule.Demand) bool { return !d.Pinned }); len(pinned) > 0 {
 		out.PinnedGPUs = max(oneWorkerEach(pinned), f.fewestGPUs(pinned))
 		out.Unpins = unpins(pinned)
 		out.BesidePinsGPUs = f.fewestGPUs(used)
 		least = max(least, f.fewestGPUs(regular))
 	}
+	return out, least
+}
+
+// recordLoad adds the present load to the history from which the floor's size is estimated.
+func (f *floor) recordLoad(now work.Time, l poolLoad, regular []schedule.Demand) {
 	if !l.busy {
 		f.idleAt = now
 	}
-	out.Busy = now > f.idleAt.Add(busyAfter)
-
 	f.setRegular(now, regular, l)
 	if f.usedAt > f.sampledAt && now >= f.sampledAt.Add(time.Minute) {
 		f.sample(now, l)
@@ -174,15 +193,17 @@ func (f *floor) update(now work.Time, l poolLoad) *work.Floor {
 	if f.usedAt == 0 || now > f.usedAt.Add(floorMemory) {
 		f.minutes = nil
 	}
-	f.size = max(min(f.regularNeed(), ceil(most)), least)
-	out.GPUs = f.size
-	for out.Needed < len(f.neededAt) && now < f.neededAt[out.Needed].Add(lendAfter) {
-		out.Needed++
-	}
+}
+
+// neededLately is the most GPUs that were needed too recently to be lent.
+func (f *floor) neededLately(now work.Time) (gpus int) {
 	if now < f.began.Add(lendAfter) { // Nothing is known to be unneeded yet.
-		out.Needed = math.MaxInt32
+		return math.MaxInt32
 	}
-	return out
+	for gpus < len(f.neededAt) && now < f.neededAt[gpus].Add(lendAfter) {
+		gpus++
+	}
+	return gpus
 }
 
 // regularNeed is the most GPUs that were needed in enough minutes. A GPU stays in the floor with half as many, so that

@@ -96,18 +96,23 @@ func (s Sharing) settle() (together []int, staysAwake bool) {
 			return nil, false
 		}
 		lacksPlace := slices.ContainsFunc(together, func(i int) bool { return s.Models[i].MiB > besidePinsMiB })
-		if lacksPlace && s.Slots == 1 { // Only then does a pin return what it was lent.
+		if pinsReturnLoans := lacksPlace && s.Slots == 1; pinsReturnLoans {
 			freeMiB += lentMiB
 		}
-		if !slices.ContainsFunc(s.Models, func(m Sharer) bool { return m.Pinned && m.Slot == slot }) {
+		if hasPin := slices.ContainsFunc(s.Models, func(m Sharer) bool { return m.Pinned && m.Slot == slot }); !hasPin {
 			freeMiB -= swapMarginMiB
 		}
 		if neededMiB <= freeMiB && place < 0 {
 			place = slot
 		}
 	}
-	if place < 0 || len(together) == 0 || len(together) > 1 && s.Slots > 1 {
-		return nil, len(together) == 0
+	if allHaveEngines := len(together) == 0; allHaveEngines {
+		return nil, true
+	}
+	fitsNowhere := place < 0
+	mayBeSpread := len(together) > 1 && s.Slots > 1 // The scheduler places each by itself, so their neighbours are not known.
+	if fitsNowhere || mayBeSpread {
+		return nil, false
 	}
 	for i, m := range s.Models {
 		if m.HeldMiB > 0 && m.Slot == place {

@@ -56,22 +56,31 @@ func (s *Serving) storeTried(t event.RevisionTried) {
 		t.Failure = "model " + m.Name + " does not start with this adapter: " + t.Failure
 	}
 	for _, x := range concerned {
-		s.store.amend(x.Name, func(def *catalog.Model) (changed bool) {
-			number := x.stored.History.Latest().Number
-			if def.Key != x.stored.Key || def.History.Serving().Latest().Number < number { // It was removed, or has failed meanwhile.
-				return false
-			}
-			def.History, changed = def.History.Mark(number, revision.Outcome(t.Failure, t.Unproven), t.Failure)
-			if changed && t.Failure != "" && x.Previous != nil {
-				s.Log.Warn("a model's new revision failed, so the previous one keeps serving", "model", x.Name, "revision", number, "err", t.Failure)
-			}
-			return t.Failure == "" && def.AmendRevision(number, func(d *catalog.Definition) bool {
-				before := d.StartedLoRA
-				d.StartedLoRA = x.LoRA
-				return !reflect.DeepEqual(before, x.LoRA)
-			}) || changed
-		})
+		s.store.amend(x.Name, func(def *catalog.Model) bool { return s.markRevision(def, x, t) })
 	}
+}
+
+// markRevision writes an outcome into the stored definition of a model, and reports whether that has changed.
+func (s *Serving) markRevision(def *catalog.Model, tried *resolvedModel, t event.RevisionTried) (changed bool) {
+	number := tried.stored.History.Latest().Number
+	wasRemoved := def.Key != tried.stored.Key
+	if hasFailedSince := def.History.Serving().Latest().Number < number; wasRemoved || hasFailedSince {
+		return false
+	}
+	def.History, changed = def.History.Mark(number, revision.Outcome(t.Failure, t.Unproven), t.Failure)
+	if t.Failure != "" {
+		if changed && tried.Previous != nil {
+			s.Log.Warn("a model's new revision failed, so the previous one keeps serving", "model", tried.Name, "revision", number, "err", t.Failure)
+		}
+		return changed
+	}
+	rememberLoRA := func(d *catalog.Definition) (differs bool) {
+		differs = !reflect.DeepEqual(d.StartedLoRA, tried.LoRA)
+		d.StartedLoRA = tried.LoRA
+		return differs
+	}
+	hasNewLoRA := def.AmendRevision(number, rememberLoRA)
+	return changed || hasNewLoRA
 }
 
 // isNewAdapterOf reports whether rm is an untried adapter for which the engines of base must start differently.
