@@ -88,6 +88,9 @@ func (rs *resolver) resolve(def catalog.Model, base *resolvedModel) (resolved *r
 	if err != nil {
 		return nil, err
 	}
+	if len(task.Request.Models) > 0 {
+		task.Request.Models = work.KindsOf(def.GPUs, rs.Loop.Kinds(cmp.Or(def.Pool, rs.DefaultPool)))
+	}
 	task.Request.NodeSet = work.FormatSelector(def.NodeSelector)
 	resolved.user = def.User
 	resolved.ReadSecrets = rs.Machine.secretEnv

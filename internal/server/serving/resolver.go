@@ -79,7 +79,11 @@ func (rs *resolver) resolveAll(all []catalog.Model) (models []*resolvedModel, un
 			if b := rs.resolved[def.Base]; b != nil && b.pass == rs.pass && b.err == nil && b.partial.Base == "" {
 				base = b.partial
 			}
-			entry := rs.refresh(rs.resolved[def.Name], def, base)
+			entry := rs.resolved[def.Name]
+			if entry != nil && entry.fleet != fleet && entry.partial != nil && len(entry.partial.Class.Request.Models) > 0 {
+				entry = nil // A short name of a kind may stand for other GPUs now.
+			}
+			entry = rs.refresh(entry, def, base)
 			entry.pass = rs.pass
 			rs.resolved[def.Name] = entry
 			if entry.err != nil {
