@@ -50,3 +50,15 @@ func BootID() string {
 	}
 	return id + "." + strconv.FormatUint(StartTime(1), 10)
 }
+
+// PIDLimit bounds a task's processes and threads: 15 % of what the kernel allows, as systemd does for a
+// service, and at most 65,536.
+func PIDLimit() int {
+	limit := 1 << 16
+	for _, file := range []string{"/proc/sys/kernel/pid_max", "/proc/sys/kernel/threads-max"} {
+		if n := ReadInt(file); n > 0 {
+			limit = min(limit, n*15/100)
+		}
+	}
+	return limit
+}

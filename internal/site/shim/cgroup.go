@@ -37,7 +37,7 @@ func cgroupLimits(l protocol.Launch) (required, optional map[string]string) {
 	if !slices.Contains(l.Spec.Command, "__worker") { // A model worker cleans up a killed engine, and keeps the others.
 		optional["memory.oom.group"] = "1"
 	}
-	optional["pids.max"] = strconv.Itoa(pidLimit())
+	optional["pids.max"] = strconv.Itoa(proc.PIDLimit())
 	if l.Spec.CPUMilli > 0 {
 		quota := max(l.Spec.CPUMilli*cgroupPeriod/1000, 1000) // µs of each period; the kernel wants 1 ms at least
 		required["cpu.max"] = fmt.Sprintf("%d %d", quota, cgroupPeriod)
@@ -50,18 +50,6 @@ func cgroupLimits(l protocol.Launch) (required, optional map[string]string) {
 		optional["memory.swap.max"] = "0"
 	}
 	return required, optional
-}
-
-// pidLimit bounds a task's processes and threads: 15 % of what the kernel allows, as systemd does for a
-// service, and at most 65,536.
-func pidLimit() int {
-	limit := 1 << 16
-	for _, file := range []string{"/proc/sys/kernel/pid_max", "/proc/sys/kernel/threads-max"} {
-		if n := proc.ReadInt(file); n > 0 {
-			limit = min(limit, n*15/100)
-		}
-	}
-	return limit
 }
 
 // setUpFence blocks the member's access to other tasks' GPUs with a device cgroup (the fence), and returns that cgroup.

@@ -5,11 +5,13 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/site/driver"
+	"github.com/gpupool/gpupool/internal/site/proc"
 	"github.com/gpupool/gpupool/internal/site/runner"
 	"github.com/gpupool/gpupool/internal/site/runner/cdi"
 	"github.com/gpupool/gpupool/internal/site/runner/process"
@@ -64,6 +66,27 @@ func TestRunFlags(t *testing.T) {
 	}
 	if c := launch(t, newTestRunner(t, Options{}), runner.Spec{}); c != nil {
 		t.Errorf("a task without an image got the container %+v", c)
+	}
+}
+
+func TestPIDLimit(t *testing.T) {
+	worker := []string{"gpupool", "__worker"}
+	for name, c := range map[string]struct {
+		spec      runner.Spec
+		set, want int
+	}{
+		"task":                  {runner.Spec{Tenant: "a"}, 0, 4096},
+		"task, set":             {runner.Spec{Tenant: "a"}, 100, 100},
+		"task named as worker":  {runner.Spec{Tenant: "a", Command: worker}, 0, 4096},
+		"other task of models":  {runner.Spec{Tenant: work.ModelsTenant}, 0, 4096},
+		"worker":                {runner.Spec{Tenant: work.ModelsTenant, Command: worker}, 0, max(4096, proc.PIDLimit())},
+		"worker, set":           {runner.Spec{Tenant: work.ModelsTenant, Command: worker}, 100, 100},
+		"worker, set as a task": {runner.Spec{Tenant: work.ModelsTenant, Command: worker}, 4096, 4096},
+	} {
+		args := launch(t, newTestRunner(t, Options{Image: "base", Pids: c.set}), c.spec).Run
+		if got := args[slices.Index(args, "--pids-limit")+1]; got != strconv.Itoa(c.want) {
+			t.Errorf("%s: the limit is %s, want %d", name, got, c.want)
+		}
 	}
 }
 

@@ -20,6 +20,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/site/people"
+	"github.com/gpupool/gpupool/internal/site/proc"
 	"github.com/gpupool/gpupool/internal/site/program"
 	"github.com/gpupool/gpupool/internal/site/runner"
 	"github.com/gpupool/gpupool/internal/site/runner/cdi"
@@ -37,7 +38,7 @@ type Options struct {
 	Volumes      []string // host directories below which volumes are allowed; empty allows none
 	Network      string   // default network; default none
 	Networks     []string // allowed networks; default none and bridge
-	Pids         int      // limit on a container's processes and threads; default 4096
+	Pids         int      // limit on a container's processes and threads; see pidLimit for the default
 	ShmMiB       int64    // size of /dev/shm; default 1024
 	CDIDir       string   // directory for CDI specs; default /var/run/cdi
 	Toolkit      string   // CDI spec of the NVIDIA Container Toolkit; detected by default
@@ -69,7 +70,6 @@ func New(processes *process.Runner, root string, o Options) *Runner {
 	if len(o.Networks) == 0 {
 		o.Networks = []string{"none", "bridge"}
 	}
-	o.Pids = cmp.Or(o.Pids, 4096)
 	o.ShmMiB = cmp.Or(o.ShmMiB, 1024)
 	o.CDIDir = cmp.Or(o.CDIDir, "/var/run/cdi")
 	return &Runner{Runner: processes, opts: o, instance: process.Instance(root), podRecordDir: filepath.Join(root, "pods")}
@@ -156,7 +156,7 @@ func (r *Runner) container(s runner.Spec) (protocol.Container, error) {
 		"--no-healthcheck", "--image-volume", "tmpfs",
 		"--read-only", "--read-only-tmpfs=false", "--tmpfs", "/tmp:rw,nosuid,nodev,mode=1777",
 		"--cap-drop", "all", "--security-opt", "no-new-privileges",
-		"--pids-limit", strconv.Itoa(r.opts.Pids),
+		"--pids-limit", strconv.Itoa(r.pidLimit(s)),
 		// Since podman 4.7, --read-only-tmpfs=false makes podman's own /dev/shm read-only.
 		"--tmpfs", fmt.Sprintf("/dev/shm:rw,nosuid,nodev,noexec,mode=1777,size=%dm", r.opts.ShmMiB),
 		"--label", "gpupool.task=" + strconv.FormatUint(s.ID.Task, 10), "--label", "gpupool.epoch=" + strconv.FormatUint(uint64(s.ID.Epoch), 10),
@@ -235,6 +235,19 @@ func confine(args []string, c protocol.Confinement) []string {
 		args = slices.Concat([]string{"--cgroup-manager", "cgroupfs"}, args, []string{"--cgroup-parent", parent})
 	}
 	return args
+}
+
+// pidLimit returns the limit on a container's processes and threads. All engines of a model worker share one container,
+// and each can have a thread for every core. So by default a worker gets the limit that it would have as a process.
+func (r *Runner) pidLimit(s runner.Spec) int {
+	const taskDefault = 4096
+	switch {
+	case r.opts.Pids != 0:
+		return r.opts.Pids
+	case s.Tenant == work.ModelsTenant && slices.Contains(s.Command, "__worker"):
+		return max(taskDefault, proc.PIDLimit())
+	}
+	return taskDefault
 }
 
 // limitArgs returns the flags for CPU and memory limits. Swap is disabled, because it would leave GPUs waiting.
