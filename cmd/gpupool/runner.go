@@ -62,11 +62,11 @@ func openRunner(ctx context.Context, c config.Config, log *slog.Logger) (local.R
 		Pids:         p.Pids,
 		ShmMiB:       int64(p.Shm),
 		Root:         nvidiaRoot(),
-		User: func(tenant string) string {
+		User: func(tenant string) *work.User {
 			if u := o.UserOf(tenant); u != nil {
-				return u.String()
+				return &u.User
 			}
-			return ""
+			return nil
 		},
 	}), nil
 }

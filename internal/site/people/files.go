@@ -2,6 +2,7 @@ package people
 
 import (
 	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 
@@ -14,6 +15,35 @@ import (
 func CanRead(u work.User, path string) bool {
 	_, err := runAs(&u, "/bin/sh", "-c", `test -r "$0"`, path)
 	return err == nil
+}
+
+// BlockingDir returns the directory on the way to an absolute path that a user may not enter. It returns "" if there is
+// none, even if the path is missing or its mount does not respond. The caller must be root.
+func BlockingDir(u work.User, path string) string {
+	// Go up to the nearest path that the user can see, through the links whose targets they cannot.
+	const script = `p=$0 links=0
+until test -e "$p"; do
+	if test -L "$p" && test $((links += 1)) -le 40; then
+		target=$(readlink "$p")
+		case $target in /*) p=$target ;; *) p=${p%/*}/$target ;; esac
+	else
+		p=${p%/*}; p=${p:-/}; up=1
+	fi
+done
+test -n "$up" && test -d "$p" && ! test -x "$p" && exec realpath "$p"`
+	if !filepath.IsAbs(path) {
+		return ""
+	}
+	dir, _ := runAs(&u, "/bin/sh", "-c", script, path)
+	return dir
+}
+
+// Describe names a user in a message.
+func Describe(u work.User) string {
+	if u.Name == "" {
+		return fmt.Sprint("UID ", u.UID)
+	}
+	return "user " + u.Name
 }
 
 // OwnsHome reports whether the user's home directory exists and is owned by the user. That is often false for system

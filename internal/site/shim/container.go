@@ -45,6 +45,11 @@ func (s *shim) launchContainer(std *streams) (pid int, err error) {
 	if err := c.Devices.Write(c.CDI); err != nil {
 		return 0, err
 	}
+	if c.MountCheck != nil {
+		if err := s.installMountHook(c.MountCheck); err != nil {
+			return 0, fmt.Errorf("cannot prepare the check of the container's volumes: %w", err)
+		}
+	}
 	cmd := s.runtimeCommand(c.Run, std)
 	cmd.Env = append(os.Environ(), protocol.DirVariable+"="+string(s.dir))
 	if err := cmd.Start(); err != nil {
@@ -129,7 +134,10 @@ func (s *shim) finishContainer(exit *runner.Exit, stderr string) {
 	c := s.launch.Container
 	created := proc.ReadInt(c.PIDFile) != 0
 	stopRequested := !s.stop.KillAt.IsZero()
-	switch {
+	switch refusal := mountRefusal(c.MountCheck); {
+	case refusal != "":
+		exit.Code = program.NotExecutable
+		s.log.Printf("%s", refusal)
 	case !created && stopRequested && exit.Signal == "": // A runtime that is stopped exits with a code of its own.
 		*exit = protocol.Terminated()
 	case !created && exit.Code == program.NotExecutable && strings.Contains(stderr, "workdir "):

@@ -3,8 +3,9 @@
 // ended. There is one shim for each member of a gang; a plain task has one member. The shim shares only the package
 // site/shim/protocol with the server.
 //
-// The shim runs as the server's user, which is root on a shared machine. So does the subcommand "shutdown", which
-// systemd calls. The other subcommands start as that user, and then permanently switch to the task's user:
+// The shim runs as the server's user, which is root on a shared machine. So do the subcommands "shutdown", which
+// systemd calls, and "mounts", which podman calls. The others start as that user, and then permanently switch to the
+// task's user:
 //
 //	enter         sets up the program and executes it (enter.go)
 //	home          does the same in a pod that shares the user's home directory (home.go)
@@ -45,6 +46,8 @@ func Main(args []string) int {
 		return report(runTransfer(args[0], args[1]))
 	case len(args) == 2 && args[0] == shutdownCommand:
 		return report(runShutdown(args[1]))
+	case len(args) == 2 && args[0] == mountsCommand:
+		return report(runMountHook(protocol.Dir(args[1])))
 	case len(args) != 1:
 		fmt.Fprintln(os.Stderr, "this is an internal command, which gpupool serve runs for each task")
 		return 2

@@ -130,7 +130,7 @@ func (s *shim) captureOutput(std *streams) (stderrTail func() string) {
 		copies.Go(func() { _, _ = io.Copy(io.MultiWriter(&s.channel, s.log.Stream(false /* stderr */)), std.out) })
 	}
 	// If the streams are merged, this copies both, and logs them as standard output.
-	copies.Go(func() { _, _ = io.Copy(io.MultiWriter(s.log.Stream(split), &tail), stderr) })
+	copies.Go(func() { _, _ = io.Copy(s.hideHookFailure(io.MultiWriter(s.log.Stream(split), &tail)), stderr) })
 	done := make(chan struct{})
 	go func() {
 		defer close(done)

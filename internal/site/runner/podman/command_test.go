@@ -56,7 +56,7 @@ func TestRunFlags(t *testing.T) {
 		"network":   {runner.Spec{Container: work.Container{Network: "bridge"}}, []string{"--network bridge"}},
 		"volume":    {runner.Spec{Container: volume("/usr/bin", "/v")}, []string{"src=/usr/bin,dst=/v,bind-propagation=rprivate,nosuid,nodev,readonly"}},
 	} {
-		r := newTestRunner(t, Options{Image: "base", Volumes: []string{"/usr"}, User: func(string) string { return "5:6" }})
+		r := newTestRunner(t, Options{Image: "base", Volumes: []string{"/usr"}, User: func(string) *work.User { return &work.User{UID: 5, GID: 6} }})
 		got := strings.Join(launch(t, r, c.spec).Run, " ")
 		for _, want := range c.want {
 			if !strings.Contains(got, want) {

@@ -213,7 +213,9 @@ containerEdits:
 func TestTenants(t *testing.T) {
 	hosttest.Long(t)
 	p := newFixture(t, func(o *podman.Options, _ *fixture) {
-		o.User = func(tenant string) string { return map[string]string{"a": "2001:2001", "b": "2002:2002"}[tenant] }
+		o.User = func(tenant string) *work.User {
+			return map[string]*work.User{"a": {UID: 2001, GID: 2001}, "b": {UID: 2002, GID: 2002}}[tenant]
+		}
 		o.Images = []string{"gpupool.test/*"}
 	})
 	mkdirOwned(t, p.path("volumes/a"), 2001)
@@ -457,7 +459,7 @@ func (p *fixture) expectCleanedUp(t *testing.T) {
 	if left := p.pod.Run(t, "ps", "--all", "--quiet"); left != "" {
 		t.Errorf("containers are left: %s", left)
 	}
-	if left, _ := filepath.Glob("/var/run/cdi/gpupool-*-" + process.Instance(p.dir) + ".json"); len(left) > 0 {
+	if left, _ := filepath.Glob("/var/run/cdi/gpupool-*-" + process.Instance(p.dir) + ".*"); len(left) > 0 {
 		t.Errorf("device specs are left: %v", left)
 	}
 }

@@ -19,9 +19,7 @@ import (
 	"sync"
 
 	"github.com/gpupool/gpupool/internal/core/work"
-	"github.com/gpupool/gpupool/internal/site/people"
 	"github.com/gpupool/gpupool/internal/site/proc"
-	"github.com/gpupool/gpupool/internal/site/program"
 	"github.com/gpupool/gpupool/internal/site/runner"
 	"github.com/gpupool/gpupool/internal/site/runner/cdi"
 	"github.com/gpupool/gpupool/internal/site/runner/process"
@@ -44,7 +42,7 @@ type Options struct {
 	Toolkit      string   // CDI spec of the NVIDIA Container Toolkit; detected by default
 	Root         string   // prefixed to the host paths of device nodes, for tests
 
-	User func(tenant string) string // returns a tenant's UID:GID; nil or "" selects the image's user
+	User func(tenant string) *work.User // returns a tenant's account; without one, the image chooses the user
 }
 
 // cdiKind is the vendor and class of gpupool's CDI devices.
@@ -77,16 +75,24 @@ func New(processes *process.Runner, root string, o Options) *Runner {
 
 // Start implements runner.Runner. A task with forbidden options exits immediately with code 126 and the reason in
 // its log, because a retry would not help.
-func (r *Runner) Start(ctx context.Context, s runner.Spec) error {
+func (r *Runner) Start(ctx context.Context, s runner.Spec) error { return r.start(ctx, s, nil) }
+
+// start starts a member with its own volumes and the server's.
+func (r *Runner) start(ctx context.Context, s runner.Spec, ownVolumes []work.Volume) (err error) {
 	s.Image = cmp.Or(s.Image, r.opts.Image)
-	err := r.ValidateContainer(s.Container)
+	if account := r.accountOf(s); account != nil {
+		err = CheckReachable(*account, r.opts.Volumes, s.Volumes)
+	}
+	if err == nil {
+		err = r.ValidateContainer(s.Container)
+	}
 	if err == nil && s.Image == "" {
 		return r.Runner.Start(ctx, s) // Run it as a plain process.
 	}
 	s.Network = cmp.Or(s.Network, r.opts.Network)
 	var c protocol.Container
 	if err == nil {
-		c, err = r.container(s)
+		c, err = r.container(s, ownVolumes)
 	}
 	if err != nil {
 		// The supervisor logs the reason and exits, instead of running a container.
@@ -116,12 +122,12 @@ func (r *Runner) ValidateContainer(c work.Container) error {
 	case c.Network != "" && c.Network != r.opts.Network && !slices.Contains(r.opts.Networks, c.Network):
 		return fmt.Errorf("network %s may not be used here: expected one of %s", c.Network, strings.Join(r.opts.Networks, ", "))
 	}
-	_, err := r.volumeArgs(c)
+	_, err := resolveVolumes(r.opts.Volumes, c.Volumes)
 	return err
 }
 
 // container builds the podman commands and the CDI spec of a member.
-func (r *Runner) container(s runner.Spec) (protocol.Container, error) {
+func (r *Runner) container(s runner.Spec, ownVolumes []work.Volume) (protocol.Container, error) {
 	// The instance suffix avoids collisions with the containers of other servers on this machine.
 	id := strings.ReplaceAll(s.ID.String(), ".", "-") + "-" + r.instance
 	name := "gpupool-" + id
@@ -173,46 +179,43 @@ func (r *Runner) container(s runner.Spec) (protocol.Container, error) {
 	if s.Terminal != (work.Terminal{}) {
 		args = append(args, "--tty")
 	}
-	volumes, err := r.volumeArgs(s.Container)
-	if err == nil && s.User != nil && s.User.UID != 0 {
-		err = checkReadable(*s.User, s.Volumes)
-	}
+	mounts, sources, err := r.mountArgs(s, ownVolumes)
 	if err != nil {
 		return c, err
 	}
+	hookFlags := r.addMountCheck(&c, s, sources)
 	// The task's command is complete, so the image's entry point must not be prepended.
-	args = append(append(args, volumes...), "--entrypoint", "", s.Image)
-	c.Run = r.podman(append(args, s.Command...)...)
+	c.Run = r.podman(slices.Concat(hookFlags, args, mounts, []string{"--entrypoint", "", s.Image}, s.Command)...)
 	return c, nil
 }
 
-// userArgs selects the container's user. The submitter takes precedence, so that a container grants no extra
-// access.
-func (r *Runner) userArgs(s runner.Spec) (args []string) {
+// accountOf returns the account that a member runs as, or nil if its image chooses the user. The submitter takes
+// precedence, so that a container grants no extra access.
+func (r *Runner) accountOf(s runner.Spec) *work.User {
 	switch {
 	case s.User != nil && s.User.UID == 0: // Root's tasks run as the image's user.
+		return nil
 	case s.User != nil:
-		args = append(args, "--user", fmt.Sprintf("%d:%d", s.User.UID, s.User.GID))
+		return s.User
+	case r.opts.User != nil:
+		return r.opts.User(s.Tenant)
+	}
+	return nil
+}
+
+// userArgs selects the container's user. Only a submitter's supplementary groups are passed on.
+func (r *Runner) userArgs(s runner.Spec) []string {
+	account := r.accountOf(s)
+	if account == nil {
+		return nil
+	}
+	args := []string{"--user", fmt.Sprintf("%d:%d", account.UID, account.GID)}
+	if s.User != nil {
 		for _, g := range s.User.Groups {
 			args = append(args, "--group-add", strconv.FormatUint(uint64(g), 10))
 		}
-	case r.opts.User != nil:
-		if u := r.opts.User(s.Tenant); u != "" {
-			args = append(args, "--user", u)
-		}
 	}
 	return args
-}
-
-// checkReadable rejects volumes that the user cannot read on the host. A bind mount would bypass the permissions
-// of their parent directories.
-func checkReadable(u work.User, volumes []work.Volume) error {
-	for _, v := range volumes {
-		if !people.CanRead(u, v.Source) {
-			return fmt.Errorf("volume %s: user %s may not read %s", v, u.Name, v.Source)
-		}
-	}
-	return nil
 }
 
 func (r *Runner) podman(args ...string) []string {
@@ -260,30 +263,6 @@ func limitArgs(s runner.Spec) (args []string) {
 		args = append(args, "--memory", m, "--memory-swap", m)
 	}
 	return args
-}
-
-// volumeArgs validates the volumes and returns their mount flags. It passes resolved paths to podman, so that
-// changing a symbolic link after the check has no effect. All mounts are nosuid and nodev.
-func (r *Runner) volumeArgs(c work.Container) (args []string, err error) {
-	for _, v := range c.Volumes {
-		source, err := people.RealPath(v.Source)
-		if err != nil && program.Within(r.opts.Volumes, v.Source) { // Reveal a missing path only inside the allowed directories.
-			return nil, fmt.Errorf("volume %s: %s does not exist on this host, or its mount does not respond", v, v.Source)
-		}
-		if err != nil || !program.Within(r.opts.Volumes, source) {
-			return nil, fmt.Errorf("volume %s may not be mounted here: expected a directory in one of %s",
-				v, cmp.Or(strings.Join(r.opts.Volumes, ", "), "none: podman.volumes is empty"))
-		}
-		if strings.ContainsAny(source, ":,\"") || strings.ContainsAny(v.Target, ",\"") {
-			return nil, fmt.Errorf("volume %s: a path with a colon, a comma or a quote cannot be mounted", v)
-		}
-		mount := "type=bind,src=" + source + ",dst=" + v.Target + ",bind-propagation=rprivate,nosuid,nodev"
-		if v.ReadOnly {
-			mount += ",readonly"
-		}
-		args = append(args, "--mount", mount)
-	}
-	return args, nil
 }
 
 // cdiSpec returns a member's CDI spec: the device nodes and mounts from the GPU driver and, if it has device

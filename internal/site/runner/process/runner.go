@@ -363,7 +363,7 @@ func (r *Runner) Forget(_ context.Context, id runner.ID) error {
 	}
 	var l protocol.Launch
 	if dir.Read(protocol.FileSpec, &l) == nil && l.Container != nil {
-		_ = os.Remove(l.Container.CDI) // Usually the shim has removed it.
+		l.Container.RemoveFiles() // Usually the shim has removed them.
 	}
 	if err := dir.Clear(); err != nil {
 		return fmt.Errorf("member %s cannot be forgotten: %w", id, err)

@@ -77,14 +77,31 @@ type Container struct {
 	CDI          string   `json:"cdi"`     // the file that holds Devices while the container exists
 	Devices      cdi.Spec `json:"devices"` // the shim adds the environment to its one device
 	Home         string   `json:"home"`    // the default of HOME
+
+	MountCheck *MountCheck `json:"mount_check,omitempty"` // nil = the runtime's paths are not checked
+}
+
+// MountCheck has the shim check the paths that the runtime follows as root (package mountcheck).
+type MountCheck struct {
+	Account  work.User `json:"account"`
+	Volumes  []string  `json:"volumes,omitempty"` // the resolved sources of the task's own volumes
+	HooksDir string    `json:"hooks_dir"`         // where Run looks for OCI hooks; the shim creates it
+}
+
+// RemoveFiles removes the files that the runtime reads when it creates the container.
+func (c *Container) RemoveFiles() {
+	_ = os.Remove(c.CDI)
+	if c.MountCheck != nil {
+		_ = os.RemoveAll(c.MountCheck.HooksDir)
+	}
 }
 
 // RemoveTimeout bounds the removal of a container.
 const RemoveTimeout = time.Minute
 
-// Destroy removes the container and its CDI spec. If it fails, it returns the runtime's output.
+// Destroy removes the container and its files. If it fails, it returns the runtime's output.
 func (c *Container) Destroy() (output string, err error) {
-	defer os.Remove(c.CDI) //nolint:errcheck // The server tries again when it forgets the member.
+	defer c.RemoveFiles() // The server tries again when it forgets the member.
 	return runRuntime(c.Remove)
 }
 
