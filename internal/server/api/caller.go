@@ -238,6 +238,9 @@ func (a *authenticator) stillValid(c caller) bool {
 	if !c.Expires.IsZero() && !a.now().Before(c.Expires) {
 		return false
 	}
+	if c.Tenant == DefaultTenant && (c.Kind == auth.KindOIDC || c.Kind == auth.KindCertificate) {
+		return false // This is a session in the shared journal, from a release that let members sign in to that tenant.
+	}
 	return c.Tenant == "" || a.Loop.Auth().HasTenant(c.Tenant)
 }
 

@@ -26,13 +26,16 @@ func isHarmlessVariable(name string) bool {
 }
 
 // isOwnTenant reports whether a tenant is the one that the caller's tasks have by default. An operator's or an admin's
-// token has none, and gets DefaultTenant. That counts as its own unless somebody has been given a token of that tenant.
+// token has none, and gets DefaultTenant. That counts as its own unless somebody has been given a token of that tenant, or
+// it belongs to a Unix user or group of that name. No claim or certificate can name it.
 func (s *submitter) isOwnTenant(c caller, tenant string) bool {
 	if own := cmp.Or(c.Tenant, c.DefaultTenant); own != "" {
 		return tenant == own
 	}
 	isMember := func(t work.Token) bool { return t.Tenant == tenant && t.Role == asTenant }
-	return tenant == DefaultTenant && (c.Kind == auth.KindUser || !slices.ContainsFunc(s.Loop.Auth().TokensByAge, isMember))
+	state := s.Loop.Auth()
+	hasMembers := state.Tenants[tenant].Owner != "" || slices.ContainsFunc(state.TokensByAge, isMember)
+	return tenant == DefaultTenant && (c.Kind == auth.KindUser || !hasMembers)
 }
 
 // withholdVariables reduces a shell's environment to what another tenant may see. It returns a notice for the submitter.

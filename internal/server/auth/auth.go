@@ -46,6 +46,12 @@ type Groups struct {
 	Admins, Operators, Viewers []string
 }
 
+// DefaultTenant is the tenant of admins' and operators' own tasks, which keep all of their submitter's variables.
+const DefaultTenant = "default"
+
+var errDefaultTenant = errors.New("it names the tenant " + DefaultTenant + ", which is kept for admins' own tasks: " +
+	"an admin must create another tenant (gpupool tenants create NAME), and have your claim or certificate name that")
+
 // role returns the role of a caller in the given groups, and the tenant that it is limited to.
 func (g Groups) role(groups []string, tenant string) (work.Role, string, error) {
 	inAny := func(names []string) bool {
@@ -56,6 +62,8 @@ func (g Groups) role(groups []string, tenant string) (work.Role, string, error) 
 		return work.RoleAdmin, "", nil
 	case inAny(g.Operators):
 		return work.RoleOperator, "", nil
+	case tenant == DefaultTenant:
+		return "", "", errDefaultTenant
 	case tenant != "":
 		return work.RoleTenant, work.TenantNamed(tenant), nil
 	case inAny(g.Viewers):

@@ -1,6 +1,7 @@
 package auth
 
 import (
+	"encoding/json"
 	"errors"
 	"fmt"
 	"slices"
@@ -59,35 +60,61 @@ func (c claims) checkAudience(audience []string, want string) error {
 	return fmt.Errorf("expected audience %q, got %q", want, audience)
 }
 
-// assignRole fills in the role and tenant that the claims give. Keycloak sends a group as /NAME if its mapper is
-// set to full paths.
+// errGroupOverage is for a token in which Entra ID has replaced the groups with a link to them.
+var errGroupOverage = errors.New("you are in more groups than Entra ID puts into a token: " +
+	"an admin can emit only the groups assigned to the application, or use app roles (groups_claim: roles)")
+
+// tenant returns the tenant that a claim names, or "" if the claim is missing or empty. Keycloak sends a group as /NAME
+// if its mapper is set to full paths.
+func (c claims) tenant(path string) (string, error) {
+	value := c.lookup(path)
+	if list, ok := value.([]any); ok && len(list) == 1 {
+		value = list[0]
+	}
+	if name, ok := value.(string); ok && name != "/" {
+		return strings.TrimPrefix(name, "/"), nil
+	}
+	text, _ := json.Marshal(value) // It was decoded from JSON.
+	isEmpty := slices.Contains([]string{"null", "[]", "{}"}, string(text))
+	isElsewhere := c.lookup("_claim_names."+path) != nil // OIDC Core, section 5.6.2
+	switch names := c.list(path); {
+	case isEmpty && isElsewhere && path == "groups":
+		return "", errGroupOverage
+	case isEmpty && isElsewhere:
+		return "", fmt.Errorf("its claim %s is only a reference: an admin must have the provider put the tenant's name into the token", path)
+	case isEmpty:
+		return "", nil
+	case len(names) > 1:
+		return "", fmt.Errorf("its claim %s names several tenants, %q, and a user can have only one", path, names)
+	}
+	return "", fmt.Errorf("its claim %s is %.100s, but must be a tenant's name as a string, or a list of one such string: "+
+		"an admin must change that at the provider", path, text)
+}
+
+// assignRole fills in the role and tenant that the claims give.
 func (c claims) assignRole(id *Identity, o OIDCOptions) (err error) {
 	groups := c.list(o.GroupsClaim)
 	candidates := slices.Clone(groups)
 	for _, g := range groups {
 		candidates = append(candidates, strings.TrimPrefix(g, "/"))
 	}
-	tenant := c.text(o.TenantClaim)
-	tenants := c.list(o.TenantClaim)
 	if o.TenantClaim == "email" && fmt.Sprint(c["email_verified"]) == "false" { // Some providers send a string.
 		return errors.New("its email address names the tenant, but is not verified: verify it at your identity provider")
 	}
-	multipleTenants := tenant == "" && len(tenants) > 1
-	switch {
-	case multipleTenants: // Such a user must not become a viewer of all tenants.
+	tenant, tenantErr := c.tenant(o.TenantClaim)
+	if tenantErr != nil { // Such a user must not become a viewer of all tenants. Admins and operators need no tenant.
 		o.Groups.Viewers = nil
-	case tenant == "" && len(tenants) == 1:
-		tenant = tenants[0]
 	}
-	if id.Role, id.Tenant, err = o.Groups.role(candidates, strings.TrimPrefix(tenant, "/")); err == nil {
-		return nil
-	}
+	id.Role, id.Tenant, err = o.Groups.role(candidates, tenant)
 	switch {
-	case multipleTenants:
-		return fmt.Errorf("its claim %s names several tenants, %q, and a user can have only one", o.TenantClaim, tenants)
+	case err == nil:
+		return nil
+	case tenantErr != nil:
+		return tenantErr
+	case errors.Is(err, errDefaultTenant):
+		return fmt.Errorf("in its claim %s, %w", o.TenantClaim, err)
 	case c.lookup("_claim_names.groups") != nil || c["hasgroups"] != nil:
-		return errors.New("you are in more groups than Entra ID puts into a token: " +
-			"an admin can emit only the groups assigned to the application, or use app roles (groups_claim: roles)")
+		return errGroupOverage
 	}
 	return fmt.Errorf("%w: it has no claim %s, and its claim %s is %q", err, o.TenantClaim, o.GroupsClaim, groups)
 }

@@ -1,6 +1,8 @@
 package auth_test
 
 import (
+	"crypto/x509"
+	"crypto/x509/pkix"
 	"fmt"
 	"strings"
 	"testing"
@@ -25,6 +27,22 @@ func TestClaimShapes(t *testing.T) {
 		{"groups", object{"groups": []string{"/guests/root"}, "gpupool_tenant": nil}, `its claim groups is ["/guests/root"]`},
 		{"groups", object{"gpupool_tenant": []string{"/vision"}}, "tenant/vision"},
 		{"groups", object{"gpupool_tenant": []string{"a", "b"}, "groups": "all"}, "several tenants"},
+		{"groups", object{"gpupool_tenant": "default", "groups": "all"}, "gpupool tenants create NAME"},
+		{"groups", object{"gpupool_tenant": []string{"/default"}}, "in its claim gpupool_tenant, it names the tenant default"},
+		{"groups", object{"gpupool_tenant": "default", "groups": "root"}, "admin/"},
+		{"groups", object{"gpupool_tenant": 4711, "groups": "all"}, "its claim gpupool_tenant is 4711, but must be a tenant's name as a string"},
+		{"groups", object{"gpupool_tenant": []int{4711}, "groups": "all"}, "must be a tenant's name"},
+		{"groups", object{"gpupool_tenant": []any{"a", 4711}, "groups": "all"}, "must be a tenant's name"},
+		{"groups", object{"gpupool_tenant": false, "groups": "all"}, "must be a tenant's name"},
+		{"groups", object{"gpupool_tenant": object{"name": "a"}, "groups": "all"}, "must be a tenant's name"},
+		{"groups", object{"gpupool_tenant": "/", "groups": "all"}, "must be a tenant's name"},
+		{"groups", object{"gpupool_tenant": nil, "groups": "all", "_claim_names": object{"gpupool_tenant": "s"}, "_claim_sources": object{"s": object{"endpoint": "x"}}}, "only a reference"},
+		{"groups", object{"gpupool_tenant": 4711, "groups": "root"}, "admin/"},
+		{"groups", object{"gpupool_tenant": 4711, "groups": "staff"}, "operator/"},
+		{"groups", object{"gpupool_tenant": "", "groups": "all"}, "viewer/"},
+		{"groups", object{"gpupool_tenant": []string{}, "groups": "all"}, "viewer/"},
+		{"groups", object{"gpupool_tenant": []string{""}, "groups": "all"}, "viewer/"},
+		{"groups", object{"gpupool_tenant": nil, "groups": "all"}, "viewer/"},
 		{"groups", object{"aud": "account", "azp": "gpupool", "typ": "Bearer"}, "tenant/alice"},
 		{"groups", object{"aud": "account", "azp": "wiki", "typ": "Bearer"}, "expected audience"},
 		{"groups", object{"aud": "wiki", "azp": "gpupool", "typ": "Bearer"}, "expected audience"},
@@ -33,7 +51,7 @@ func TestClaimShapes(t *testing.T) {
 	} {
 		o, err := auth.NewOIDC(auth.OIDCOptions{
 			Issuer: i.srv.URL + "/", Audience: "gpupool", TenantClaim: "gpupool_tenant", GroupsClaim: c.groupsClaim, Now: at(now),
-			Groups: auth.Groups{Admins: []string{"root"}, Viewers: []string{"all"}},
+			Groups: auth.Groups{Admins: []string{"root"}, Operators: []string{"staff"}, Viewers: []string{"all"}},
 		})
 		if err != nil {
 			t.Fatal(err)
@@ -41,6 +59,19 @@ func TestClaimShapes(t *testing.T) {
 		id, err := o.Verify(t.Context(), i.sign(i.keys[0], i.claims(c.claims)))
 		if got := fmt.Sprintf("%s/%s %v", id.Role, id.Tenant, err); !strings.Contains(got, c.want) {
 			t.Errorf("%v: got %q, want %q", c.claims, got, c.want)
+		}
+	}
+}
+
+func TestCertificateCannotNameDefault(t *testing.T) {
+	c := auth.Certificates{TenantFrom: "ou", Groups: auth.Groups{Admins: []string{"cn=root"}, Viewers: []string{"cn=dan"}}}
+	for name, want := range map[string]string{"dan": "gpupool tenants create NAME", "root": "admin/"} {
+		id, err := c.Identify(&x509.Certificate{
+			Subject:     pkix.Name{CommonName: name, OrganizationalUnit: []string{"default"}},
+			ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
+		})
+		if got := fmt.Sprintf("%s/%s %v", id.Role, id.Tenant, err); !strings.Contains(got, want) {
+			t.Errorf("%s: got %q, want %q", name, got, want)
 		}
 	}
 }
