@@ -14,6 +14,9 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"time"
+
+	"github.com/gpupool/gpupool/internal/fsutil"
 )
 
 // storedResponse records which tenant owns a response of /v1/responses, and which engine stores it. Engines know
@@ -24,7 +27,13 @@ type storedResponse struct {
 	Model  string `json:"model"`
 	Worker uint64 `json:"worker"`
 	Engine string `json:"engine,omitempty"`
+
+	began time.Time // when its request arrived; not stored
 }
+
+// removedTenant owns the responses of removed tenants. It is not a valid name. The entries stay, because their engines
+// still store the responses, and nobody else may claim their IDs.
+const removedTenant = "(removed)"
 
 const (
 	storedIndexFile = "model-responses.jsonl"
@@ -38,6 +47,8 @@ type storedIndex struct {
 	mu   sync.Mutex
 	byID map[string]*storedResponse // nil until the file has been read
 	log  []*storedResponse          // oldest first
+
+	removedAt map[string]time.Time // of tenants, whose requests may still be running
 }
 
 // load reads the index on first use. The caller holds s.mu.
@@ -75,6 +86,9 @@ func (s *storedIndex) add(dir string, r *storedResponse) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	loadErr := s.load(dir)
+	if r.began.Before(s.removedAt[r.Tenant]) {
+		r.Tenant = removedTenant
+	}
 	s.log = append(s.log, r)
 	// Normally one line is appended. A full index drops its older half, and the map and the file are rebuilt.
 	added, mode := s.log[len(s.log)-1:], os.O_APPEND
@@ -83,13 +97,7 @@ func (s *storedIndex) add(dir string, r *storedResponse) error {
 		added, mode = s.log, os.O_TRUNC
 		clear(s.byID)
 	}
-	var lines []byte
-	for _, r := range added {
-		s.byID[r.ID] = r
-		line, _ := json.Marshal(r) // It holds nothing that could fail.
-		// The newline comes first, so that an entry is never joined to a line that a crash has torn.
-		lines = append(append(lines, '\n'), line...)
-	}
+	lines := s.index(added)
 	if dir == "" {
 		return nil
 	}
@@ -99,6 +107,61 @@ func (s *storedIndex) add(dir string, r *storedResponse) error {
 	}
 	_, err = file.Write(lines)
 	return errors.Join(loadErr, err, file.Close())
+}
+
+// index enters responses into the map, and returns their lines for the file. The caller holds s.mu.
+func (s *storedIndex) index(responses []*storedResponse) (lines []byte) {
+	for _, r := range responses {
+		s.byID[r.ID] = r
+		line, _ := json.Marshal(r) // It holds nothing that could fail.
+		// The newline comes first, so that an entry is never joined to a line that a crash has torn.
+		lines = append(append(lines, '\n'), line...)
+	}
+	return lines
+}
+
+// disown gives a tenant's responses to removedTenant, and also those of requests that arrived before removedAt.
+func (s *storedIndex) disown(dir, tenant string, removedAt time.Time) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if err := s.load(dir); err != nil {
+		return err
+	}
+	if s.removedAt == nil {
+		s.removedAt = map[string]time.Time{}
+	}
+	if !removedAt.IsZero() {
+		s.removedAt[tenant] = removedAt
+	}
+	changed := false
+	for i, r := range s.log {
+		if r.Tenant == tenant {
+			orphan := *r // Requests read r without the lock.
+			orphan.Tenant = removedTenant
+			s.log[i], changed = &orphan, true
+		}
+	}
+	if !changed {
+		return nil
+	}
+	lines := s.index(s.log)
+	if dir == "" {
+		return nil
+	}
+	file := filepath.Join(dir, storedIndexFile)
+	if fsutil.WriteFile(file, lines, 0o600) != nil { // The disk may be full. A lost entry makes no response public.
+		return os.Remove(file)
+	}
+	return nil
+}
+
+// DisownResponses makes the stored responses of a tenant unreachable, so that a later tenant of that name does not get
+// them. removedAt is the time of its removal, or zero before the name is used for a new tenant.
+func (g *Gateway) DisownResponses(tenant string, removedAt time.Time) error {
+	if err := g.stored.disown(g.Dir, tenant, removedAt); err != nil {
+		return fmt.Errorf("the stored responses of tenant %s cannot be removed: %w", tenant, err)
+	}
+	return nil
 }
 
 // responsesRoute returns the segments of an escaped path that follow /v1/responses or /responses. It reads
@@ -218,6 +281,7 @@ func (x *exchange) indexResponseID(id string) {
 		Model:  name,
 		Worker: x.worker,
 		Engine: x.replica,
+		began:  x.usage.Began,
 	}); err != nil {
 		x.gateway.Log.Warn("cannot save the index of stored responses, so this one is unreachable after a restart", "err", err)
 	}

@@ -121,7 +121,7 @@ func New(cfg Config) http.Handler {
 	(&streamAPI{authenticator: authn}).routes()
 	(&leaseAPI{submit}).routes()
 	(&bookingAPI{submit}).routes()
-	(&tenantAPI{s}).routes()
+	(&tenantAPI{authn}).routes()
 	(&auditAPI{s}).routes()
 	(&eventAPI{authn}).routes()
 	models.routes(mux)

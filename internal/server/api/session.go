@@ -96,6 +96,26 @@ func (a *authenticator) newSession(ctx context.Context, sess session) (string, e
 	return token, nil
 }
 
+// endSessionsOf ends the sessions of a removed tenant, which would be valid again for a later tenant of that name. Of
+// those in a shared journal, it finds the ones that were opened or used on this server.
+func (a *authenticator) endSessionsOf(ctx context.Context, tenant string) (err error) {
+	var ended []string
+	a.sessions.mu.Lock()
+	for hash, sess := range a.sessions.byHash {
+		if sess.Tenant == tenant {
+			delete(a.sessions.byHash, hash)
+			ended = append(ended, hash)
+		}
+	}
+	a.sessions.mu.Unlock()
+	if sharedJournal := a.Secrets.Mirror; sharedJournal != nil {
+		for _, hash := range ended {
+			err = errors.Join(err, sharedJournal.RemoveFile(ctx, sharedSessionName(hash), false /* tombstone */))
+		}
+	}
+	return err
+}
+
 // findSessionOrConsumeLink finds a session in memory or in the shared journal. A sign-in link is deleted by the lookup,
 // so it works only once.
 func (a *authenticator) findSessionOrConsumeLink(ctx context.Context, hash string) (sess session, valid bool, err error) {

@@ -3,8 +3,10 @@ package api
 import (
 	"cmp"
 	"context"
+	"errors"
 	"math"
 	"strings"
+	"time"
 
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/engine"
@@ -13,7 +15,7 @@ import (
 )
 
 // tenantAPI manages tenants and their secrets.
-type tenantAPI struct{ *server }
+type tenantAPI struct{ *authenticator }
 
 func (s *tenantAPI) routes() {
 	g := s.group("tenants")
@@ -78,8 +80,8 @@ func (s *tenantAPI) putTenant(ctx context.Context, in *struct {
 	old, exists := s.Loop.Auth().Tenants[in.Name]
 	if in.Name == work.TenantDefaultsName {
 		old = s.Loop.TenantDefaults()
-	} else if !exists { // An interrupted removal may have left secrets under this name.
-		if err := s.Secrets.RemoveAll(in.Name); err != nil {
+	} else if !exists {
+		if err := s.clearName(in.Name, time.Time{}); err != nil {
 			return nil, err
 		}
 	}
@@ -146,7 +148,13 @@ func (s *tenantAPI) deleteTenant(ctx context.Context, in *NamePath) (*struct{}, 
 	}
 	s.Models.ForgetTenant(in.Name)
 	s.Models.History.Totals.ForgetTenant(in.Name)
-	return nil, s.Secrets.RemoveAll(in.Name) // A later tenant of this name must not inherit them.
+	return nil, errors.Join(s.clearName(in.Name, time.Now()), s.endSessionsOf(ctx, in.Name))
+}
+
+// clearName removes the secrets and stored responses under a tenant's name, which a later tenant must not inherit. It is
+// called again, with a zero time, before a tenant is created, because the removal may have been interrupted.
+func (s *server) clearName(name string, removedAt time.Time) error {
+	return errors.Join(s.Secrets.RemoveAll(name), s.Models.Gateway.DisownResponses(name, removedAt))
 }
 
 // defaults describes the default quotas as a tenant. A weight of 0 means that they set none.

@@ -2,6 +2,7 @@ package api
 
 import (
 	"context"
+	"time"
 
 	"github.com/gpupool/gpupool/internal/core/engine"
 	"github.com/gpupool/gpupool/internal/core/work"
@@ -35,7 +36,7 @@ func (s *server) ensureUserTenant(ctx context.Context, id auth.Identity) error {
 			t.Name, t.Owner, id.Owner, t.Name)
 	}
 	if !exists {
-		if err := s.Secrets.RemoveAll(t.Name); err != nil { // An interrupted removal may have left secrets under this name.
+		if err := s.clearName(t.Name, time.Time{}); err != nil {
 			return err
 		}
 	}
