@@ -123,7 +123,7 @@ func (f File) TokenSource(server string, l Login) func(context.Context) (string,
 		err := f.Update(func(all *Logins) error {
 			stored, known := all.Servers[server]
 			if !known {
-				return fmt.Errorf("you have logged out of %s: run gpupool login %[1]s", server)
+				return loginEnded("you have logged out of %s: run gpupool login %[1]s", server)
 			}
 			if stored.refreshDue() { // Otherwise another command has already refreshed it.
 				// The provider may rotate the refresh token, and the new one must not be lost. So first check that the
@@ -170,9 +170,8 @@ func (l *Login) refresh(ctx context.Context, server string) error {
 		return err
 	}
 	token, err := config.TokenSource(ctx, &oauth2.Token{RefreshToken: l.RefreshToken}).Token()
-	if refused, ok := errors.AsType[*oauth2.RetrieveError](err); ok &&
-		(refused.Response.StatusCode == http.StatusBadRequest || refused.Response.StatusCode == http.StatusUnauthorized) {
-		return fmt.Errorf("your login has expired (%s): run gpupool login %s", refused.ErrorCode, server)
+	if refused, ok := errors.AsType[*oauth2.RetrieveError](err); ok && endsLogin(refused) {
+		return loginEnded("your login has expired (%s): run gpupool login %s", refused.ErrorCode, server)
 	}
 	if err != nil {
 		return &client.Error{
@@ -182,6 +181,28 @@ func (l *Login) refresh(ctx context.Context, server string) error {
 		}
 	}
 	return l.storeToken(token)
+}
+
+// endsLogin reports whether a provider has refused a refresh for good (RFC 6749, section 5.2), and is not just failing.
+// Some providers send invalid_grant with another status than 400.
+func endsLogin(answer *oauth2.RetrieveError) bool {
+	switch answer.ErrorCode {
+	case "invalid_grant":
+		return true
+	case "temporarily_unavailable", "server_error":
+		return false
+	}
+	return answer.Response.StatusCode == http.StatusBadRequest || answer.Response.StatusCode == http.StatusUnauthorized
+}
+
+// loginEnded is the error that the server would give for the expired token. Commands that wait out an outage stop at it.
+func loginEnded(format string, args ...any) error {
+	return &client.Error{
+		Status: http.StatusUnauthorized,
+		Code:   client.CodeUnauthorized,
+		Title:  http.StatusText(http.StatusUnauthorized),
+		Detail: fmt.Sprintf(format, args...),
+	}
 }
 
 // Revoke makes the refresh token invalid at the provider (RFC 7009).

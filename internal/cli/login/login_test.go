@@ -1,6 +1,7 @@
 package login_test
 
 import (
+	"errors"
 	"fmt"
 	"net/http"
 	"net/http/httptest"
@@ -11,6 +12,7 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/cli/login"
 )
@@ -52,6 +54,40 @@ func TestConcurrentRefresh(t *testing.T) {
 	keep()
 	if _, err := file.TokenSource("s", stale)(t.Context()); err == nil || !strings.Contains(err.Error(), "run gpupool login s") {
 		t.Errorf("with a refresh token that was used: %v", err)
+	}
+}
+
+// Attach gives up at the status 401, and retries while the provider is unreachable.
+func TestEndedLoginIsFinal(t *testing.T) {
+	for _, c := range []struct {
+		status int
+		code   string
+		want   client.Code
+	}{
+		{http.StatusBadRequest, "invalid_grant", client.CodeUnauthorized},
+		{http.StatusForbidden, "invalid_grant", client.CodeUnauthorized},
+		{http.StatusUnauthorized, "invalid_client", client.CodeUnauthorized},
+		{http.StatusBadRequest, "temporarily_unavailable", client.CodeUnreachable},
+		{http.StatusBadGateway, "", client.CodeUnreachable},
+	} {
+		provider := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+			w.Header().Set("Content-Type", "application/json")
+			w.WriteHeader(c.status)
+			fmt.Fprintf(w, `{"error":%q}`, c.code)
+		}))
+		t.Cleanup(provider.Close)
+		file := login.File(filepath.Join(t.TempDir(), "login.json"))
+		stale := login.Login{Token: "expired", RefreshToken: "first", Provider: apitype.LoginProvider{TokenURL: provider.URL}}
+		if err := file.Update(func(all *login.Logins) error { all.Servers["s"] = stale; return nil }); err != nil {
+			t.Fatal(err)
+		}
+		for server, want := range map[string]client.Code{"s": c.want, "logged out": client.CodeUnauthorized} {
+			_, err := file.TokenSource(server, stale)(t.Context())
+			got, ok := errors.AsType[*client.Error](err)
+			if !ok || got.Code != want || (got.Status == http.StatusUnauthorized) != (want == client.CodeUnauthorized) {
+				t.Errorf("%+v, server %s: got %#v, want the code %s", c, server, err, want)
+			}
+		}
 	}
 }
 

@@ -58,6 +58,9 @@ detaches and leaves the task running.`,
 			if err == nil {
 				t, err = a.awaitEnd(ctx, api, t)
 			}
+			if cmdenv.APIError(err).Code == client.CodeUnauthorized {
+				a.PrintErrf("task %d was not cancelled; to reattach: gpupool attach %[1]d\n", id)
+			}
 			if err != nil {
 				return err
 			}
