@@ -5099,6 +5099,9 @@ components:
           description: Tasks that hold resources
           format: int64
           type: integer
+        shared_account:
+          description: The Unix user that its tasks run as, if other tenants' do too; only for callers who see all tenants
+          type: string
         tokens:
           description: Number of API tokens
           format: int64

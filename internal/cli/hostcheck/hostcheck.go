@@ -74,6 +74,7 @@ func Examine(ctx context.Context, o admin.DoctorOptions, driverRoot string, prob
 		Journal:  readJournal,
 		Redis:    redisCheck(o.Config.Journal),
 	})
+	server.Tenants = localTenants(ctx, o)
 	report.AddServer(server)
 	return report, nil
 }
@@ -82,6 +83,7 @@ func Examine(ctx context.Context, o admin.DoctorOptions, driverRoot string, prob
 func inspectServerConfig(ctx context.Context, c config.Config) doctor.Server {
 	// Inference engines run as the Unix user of the built-in tenant "models".
 	s := doctor.Server{Issuer: c.Auth.OIDC.Issuer, TaskUser: c.Process.DefaultUser, EngineUser: c.Process.Users["models"]}
+	s.ImagesChooseUser = imagesChooseUser(c)
 	s.Namesake = namesake(c, "models")
 	if pair, err := tls.LoadX509KeyPair(c.Server.TLS.Cert, c.Server.TLS.Key); err == nil && pair.Leaf != nil {
 		s.CertificateExpires = pair.Leaf.NotAfter

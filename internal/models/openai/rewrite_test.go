@@ -30,6 +30,23 @@ func TestSpilledBodyIsRewritten(t *testing.T) {
 	unittest.Contains(t, "oversized field", x.spill(), "lora: expected at most")
 }
 
+// A caller's salt is what keeps other tenants from confirming its prompts through vLLM's prefix cache.
+func TestCacheSaltReachesTheEngine(t *testing.T) {
+	for _, spilled := range []bool{false, true} {
+		x := &exchange{gateway: &Gateway{Dir: t.TempDir()}, path: "/v1/completions", model: &endpoint.Model{}}
+		x.req.raw = []byte(`{"model":"m","prompt":"hi","stream":true,"cache_salt":"of ann"}`)
+		unittest.Contains(t, "parse", x.req.parse(), "")
+		if spilled {
+			unittest.Contains(t, "spill", x.spill(), "")
+		}
+		body, err := x.rewrite(endpoint.Engine{Kind: "vllm"}, &listing{names: []string{"own"}})
+		unittest.Contains(t, "rewrite", err, "")
+		text, _ := io.ReadAll(body.open())
+		unittest.Contains(t, "body", string(text), `"cache_salt":"of ann"`)
+		x.req.close()
+	}
+}
+
 func TestBaseModelNeverAnswersForAnAdapter(t *testing.T) {
 	for path, want := range map[string]string{"/v1/embeddings": "with the base model", "/v1/completions": "the body must be a JSON object"} {
 		x := &exchange{path: path, model: &endpoint.Model{}, req: request{raw: []byte("not JSON")}}

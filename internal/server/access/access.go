@@ -140,6 +140,7 @@ func (a *Access) ConfigureAPI(c api.Config) api.Config {
 	c.UploadMiB = int64(cfg.Tasks.MaxUpload)
 	c.CheckWebhook = endhook.Policy(cfg.Tasks.Webhooks).Check
 	c.CheckVolumes = a.checkVolumes
+	c.Accounts = a.accounts()
 	c.PrivateQueue = cfg.Queue.Private
 	c.CanRunAsUsers = a.localUsers.ServerUID == 0
 	c.UserTenantLimit = cfg.Auth.Users.LimitGPUs

@@ -120,6 +120,30 @@ func TestSessionsAcrossReplicas(t *testing.T) {
 	a.expect(session, "GET /v1/whoami", 401, "expired")
 }
 
+// A member's session does not open a later tenant of the same name, on any replica.
+func TestSessionEndsWithItsTenant(t *testing.T) {
+	base := start(t, options{})
+	mirror := sharedFiles{files: map[string][]byte{}}
+	share := func(c *api.Config) { c.OIDC, c.Secrets.Mirror = fakeIssuer{}, mirror }
+	w := base.replica(share)
+	signIn := func(tenant string) string {
+		begin := w.expect("", "GET /auth/login", 302, "")
+		issuer, err := url.Parse(begin.Header().Get("Location"))
+		ok(t, err)
+		cookie, _, _ := strings.Cut(begin.Header().Get("Set-Cookie"), ";")
+		end := w.expect("", "GET /auth/callback?state="+issuer.Query().Get("state")+"&code="+tenant, 302, "", "Cookie", cookie)
+		return sessionToken(t, w.expect(strings.TrimPrefix(end.Header().Get("Location"), "/#oidc="), "POST /auth/session", 200, ""))
+	}
+	removed, neighbour := signIn("alice"), signIn("bob")
+	w.expect(base.adminToken, "DELETE /v1/tenants/alice", 204, "")
+	base.call(base.adminToken, "PUT", "/v1/tenants/alice", "{}")
+	w.expect(signIn("alice"), "GET /v1/whoami", 200, "alice")
+	for _, replica := range []*world{w, base.replica(share)} {
+		replica.expect(removed, "GET /v1/whoami", 401, "expired")
+		replica.expect(neighbour, "GET /v1/whoami", 200, "bob")
+	}
+}
+
 // interleavedFiles calls afterRead between reading a file and returning it.
 type interleavedFiles struct {
 	sharedFiles

@@ -176,15 +176,19 @@ func (s *tenantAPI) defaults() apitype.Tenant {
 	return out
 }
 
-// addProblems warns of a floor that is too small, and marks the tenants whose entries in the configuration file were
-// refused. An error may name other tenants, so only callers who see all get it.
+// addProblems warns of a floor that is too small. It marks the tenants that share a Unix user, and those whose entries
+// in the configuration file were refused. That tells of other tenants, so only callers who see all get it.
 func (s *tenantAPI) addProblems(ctx context.Context, tenants []apitype.Tenant) {
 	for i, t := range tenants {
 		if t.Name == work.ModelsTenant && t.FloorProblem == "" {
 			tenants[i].FloorProblem = s.Models.WarnOfSmallFloor()
 		}
 	}
-	if s.RefusedTenants == nil || !scopeOf(ctx).All {
+	if !scopeOf(ctx).All {
+		return
+	}
+	s.markSharedAccount(tenants)
+	if s.RefusedTenants == nil {
 		return
 	}
 	refused := s.RefusedTenants()

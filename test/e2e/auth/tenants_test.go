@@ -188,6 +188,25 @@ func TestReusedNameInheritsNothing(t *testing.T) {
 	check("models requests")
 }
 
+func TestSharedAccountIsWarnedOf(t *testing.T) {
+	hosttest.RequireRoot(t, "run tasks as other users")
+	t.Parallel()
+	s := serveShared(t, `default_user: nobody, users: {own: "52001:52001"}`)
+	for _, name := range []string{"ann", "own"} {
+		if got := s.as("", "gpupool tenants create "+name); strings.Contains(got, "warning") {
+			t.Errorf("tenant %s shares no account, but got:\n%s", name, got)
+		}
+	}
+	const advice = "process.users: {ann: gpupool-ann, bob: gpupool-bob}"
+	unittest.Contains(t, "the second tenant", s.as("", "gpupool tenants create bob"), advice)
+	unittest.Contains(t, "doctor", s.as("", "gpupool doctor || true"), advice)
+	if got := s.as(s.newToken("tokens create --tenant bob"), "gpupool tenants -o json"); strings.Contains(got, "nobody") {
+		t.Errorf("a member is told of the other tenants' account:\n%s", got)
+	}
+	const config = "echo 'podman: {volumes: [/data]}' >volumes.yaml; "
+	unittest.Contains(t, "doctor", s.as("", config+"gpupool doctor --config volumes.yaml || true"), "their images choose the UID")
+}
+
 func TestOnlyRevocationEndsAnAnswer(t *testing.T) {
 	t.Parallel()
 	s := serveShared(t, "")
