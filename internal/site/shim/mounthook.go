@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"time"
 
 	"github.com/gpupool/gpupool/internal/site/proc"
 	"github.com/gpupool/gpupool/internal/site/runner/mountcheck"
@@ -42,6 +43,7 @@ func (s *shim) installMountHook(check *protocol.MountCheck) error {
 
 // runMountHook filters the OCI runtime configuration of a member's container from standard input to standard output.
 func runMountHook(dir protocol.Dir) error {
+	go exitWithParent()
 	var l protocol.Launch
 	if err := dir.Read(protocol.FileSpec, &l); err != nil {
 		return err
@@ -57,6 +59,15 @@ func runMountHook(dir protocol.Dir) error {
 	}
 	_, err = os.Stdout.Write(config)
 	return err
+}
+
+// exitWithParent ends the hook once podman has been stopped, so that a slow mount does not keep a cancelled task alive.
+// A parent-death signal would also come when one of podman's threads exits.
+func exitWithParent() {
+	for parent := os.Getppid(); os.Getppid() == parent; {
+		time.Sleep(200 * time.Millisecond)
+	}
+	os.Exit(1)
 }
 
 // mountRefusal returns why the hook refused a container, or "".

@@ -49,6 +49,8 @@ func TestFilter(t *testing.T) {
 		"read-only":            {cwd: "/r/new", mount: bind("data/mine", "/r", "ro"), refusal: "read-only", check: "! test -e data/mine/new"},
 		"link loop":            {cwd: "/loop", refusal: "too many levels"},
 		"through proc":         {cwd: "/proc/self/root/d/ann", refusal: "through /proc/self"},
+		"through a process":    {cwd: "/proc/1/root/d/ann", refusal: "through /proc/1"},
+		"file in proc":         {mount: bind("image/etc/f", "/proc/meminfo"), prepare: ">image/etc/f"},
 		"through dev":          {cwd: "/dev/fd/../root/d/ann", refusal: "through /dev/fd"},
 		"through sys":          {cwd: "/sys/class/net/lo/../../../../../d/ann", refusal: "/.."},
 		"over the root":        {mount: bind("data/mine", "/root"), refusal: "belong to the container"},

@@ -66,10 +66,12 @@ func components(name string) []string {
 // checkLookup returns an error unless the account may look a name up in a directory, and this package can tell where
 // it leads.
 func (v *view) checkLookup(dir, name string) error {
-	kind := v.locate(dir).kind
+	isKernel := v.locate(dir).kind == kernel
+	// A process's directory has links to its root, its working directory and its open files.
+	isProcess := dir == "/proc" && (name == "self" || name == "thread-self" || strings.Trim(name, "0123456789") == "")
 	// The runtime links these names into /proc (runtime-spec, runtime-linux.md).
 	isLinkToProc := dir == "/dev" && slices.Contains([]string{"fd", "stdin", "stdout", "stderr", "core"}, name)
-	if kind == procfs || isLinkToProc || kind == sysfs && name == ".." {
+	if isProcess || isLinkToProc || isKernel && name == ".." {
 		return fmt.Errorf("a container with volumes cannot use a path through %s/%s", dir, name)
 	}
 	return v.enter(dir)

@@ -30,8 +30,7 @@ const (
 	host                    // a volume or another directory of the host; accessed as the account
 	empty                   // a new tmpfs, or the like
 	copied                  // a tmpfs that starts as a copy of what it covers
-	procfs                  // its links lead anywhere
-	sysfs                   // its links stay inside it, but change where ".." leads
+	kernel                  // /proc or /sys, whose links cannot be read before the container exists
 )
 
 type mount struct {
@@ -123,10 +122,8 @@ func (v *view) open(m ociMount) (_ mount, mountPoint fileKind, _ error) {
 		return v.openBind(m)
 	case m.has("tmpcopyup"):
 		return mount{kind: copied}, directory, nil
-	case m.Type == "proc":
-		return mount{kind: procfs}, directory, nil
-	case m.Type == "sysfs" || strings.HasPrefix(m.Type, "cgroup"):
-		return mount{kind: sysfs}, directory, nil
+	case m.Type == "proc" || m.Type == "sysfs" || strings.HasPrefix(m.Type, "cgroup"):
+		return mount{kind: kernel}, directory, nil
 	}
 	return mount{kind: empty}, directory, nil
 }
