@@ -24,7 +24,7 @@ import (
 
 // Tripwire is the source and destination of a mount that cannot succeed, and that Filter removes. A container that has
 // it does not start unless it was checked.
-const Tripwire = "/dev/null/gpupool-mount-check-did-not-run"
+const Tripwire = "/dev/null/gpupool-mount-check-did-not-run" //nolint:gosec // It is a path, not a credential.
 
 // config is the part of an OCI runtime configuration that is checked (runtime-spec, config.md).
 type config struct {
