@@ -27,7 +27,7 @@ type Podman struct {
 	Volumes  []string `yaml:"volumes,omitempty" example:"[/data, /scratch]" doc:"Host directories below which volumes are allowed, after resolving symlinks. Default: no volumes."`
 	Network  string   `yaml:"network" default:"none" enum:"none,bridge,host" doc:"Network for tasks without --network."`
 	Networks []string `yaml:"networks,omitempty" example:"[none, bridge]" doc:"Networks that tasks may name. Empty: none and bridge; host lets a task reach services on localhost."`
-	Pids     int      `yaml:"pids" default:"4096" range:"16..4000000" doc:"Maximum number of processes and threads in a container."`
+	Pids     int      `yaml:"pids" default:"0" range:"0..4000000" doc:"Maximum number of processes and threads in a container, at least 16. 0: 4096 for a task. A model worker, whose engines share one container, then gets 15 % of the kernel's limit, from 4096 to 65536."`
 	Shm      Size     `yaml:"shm" default:"1GiB" doc:"Size of a container's /dev/shm, which data loaders use. It counts as the task's memory. MPS clients get their daemon's /dev/shm instead."`
 }
 
@@ -41,6 +41,9 @@ func (c Config) checkContainers() error {
 		if !path.IsAbs(dir) {
 			return keyErrorf(fmt.Sprintf("podman.volumes[%d]", i), "expected an absolute path, got %q", dir)
 		}
+	}
+	if n := c.Podman.Pids; n > 0 && n < 16 {
+		return keyErrorf("podman.pids", "expected 16 to 4000000, or 0 for the default, got %d", n)
 	}
 	if len(c.Process.Users) > 0 && c.Process.DefaultUser == "" {
 		return keyErrorf("process.default_user",
