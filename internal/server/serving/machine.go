@@ -19,6 +19,7 @@ import (
 	"github.com/gpupool/gpupool/internal/models/modelfile"
 	"github.com/gpupool/gpupool/internal/secrets"
 	"github.com/gpupool/gpupool/internal/site/people"
+	"github.com/gpupool/gpupool/internal/site/runner/podman"
 )
 
 // Machine is the configuration of the host on which inference engines run. Engines are started by a worker, which is a
@@ -162,12 +163,21 @@ func (m Machine) secretEnv(names []string) ([]string, error) {
 func (rs *resolver) checkStart(ctx context.Context, d *resolvedModel) error {
 	_, err := d.SecretEnv()
 	if err == nil && d.Base == "" { // A LoRA adapter (Base is set) has no command to check.
-		err = cmp.Or(checkCommand(d), rs.Programs.ValidateContainer(containerOf(d.Class)), rs.checkPaths(ctx, d))
+		err = cmp.Or(checkCommand(d), rs.checkVolumes(d), rs.Programs.ValidateContainer(containerOf(d.Class)), rs.checkPaths(ctx, d))
 	}
 	if err != nil {
 		return invalidModel(d.Name, err)
 	}
 	return nil
+}
+
+// checkVolumes refuses a volume that the engine's user cannot reach. The runner would refuse it at each start.
+func (rs *resolver) checkVolumes(d *resolvedModel) error {
+	account := rs.Machine.userOf(d.Class.User)
+	if rs.Remote || account == nil {
+		return nil
+	}
+	return podman.CheckReachable(*account, []string{"/"}, d.Class.Volumes)
 }
 
 func checkCommand(d *resolvedModel) error {
