@@ -23,6 +23,23 @@ func (s *Scheduler) unload(m *model, why event.Reason) {
 		e.retire(why)
 		e.worker.leave(s.now, vacated, event.Reason{}) // See releaseEmptiedWorkers.
 	}
+	if why.Code == event.Operator {
+		s.vacateEmptyWorkers(m)
+	}
+}
+
+// vacateEmptyWorkers marks the workers that an unloaded model holds without an engine, as it does after a failed start.
+// One on which it has not failed stays while another model is in use, which may be about to grow or move there.
+func (s *Scheduler) vacateEmptyWorkers(m *model) {
+	for _, w := range s.workers {
+		mayWantIt := func(other *model) bool {
+			return w.canRun(other) && !other.unloaded && (len(other.engines) > 0 || other.usedUntil > s.now)
+		}
+		hasFailedHere := w.backoff[m].count > 0
+		if len(w.engines) == 0 && w.canRun(m) && (hasFailedHere || !slices.ContainsFunc(s.sortedModels, mayWantIt)) {
+			w.leave(s.now, vacated, event.Reason{})
+		}
+	}
 }
 
 // sleepIdle puts a model's idle engines to sleep if enough host memory is free. It never evicts another engine to free
