@@ -142,6 +142,9 @@ func (r *Repo) statusError(resp *http.Response) error {
 		return fmt.Errorf("%s has no branch, tag or commit %s: check its spelling, or leave it out%s", r.ID, r.Revision, quote(said))
 	case code == "GatedRepo", status == http.StatusUnauthorized, status == http.StatusForbidden, status == http.StatusNotFound:
 		return r.explainRefusal(code == "GatedRepo", resp.Status, said)
+	case status == http.StatusPaymentRequired: // See errors.py of huggingface_hub 2.9.0.
+		return fmt.Errorf("%s answered %s%s: the download allowance is used up; wait until it is renewed, or use the token "+
+			"of an account that has some left, and run the same command again, which resumes", resp.Request.URL.Host, resp.Status, quote(said))
 	}
 	t := transientError{error: fmt.Errorf("%s answered %s%s", resp.Request.URL.Host, resp.Status, quote(said))}
 	retryHeaders := resp.Header.Get("Retry-After")
