@@ -2,6 +2,8 @@ package tracing
 
 import (
 	"cmp"
+	"crypto/tls"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -30,6 +32,15 @@ func Open(cfg config.Tracing, tasks *lifecycle.Tracker, installation, version st
 	if sample == 0 && os.Getenv("OTEL_TRACES_SAMPLER") != "" {
 		return nil, nil
 	}
+	// These are only warnings, because the variables may be meant for other programs, and must not keep the server from starting.
+	if protocol := otlpVariable("PROTOCOL"); protocol != "" && protocol != "http/protobuf" {
+		log.Warn("traces are sent as http/protobuf, whatever OTEL_EXPORTER_OTLP_PROTOCOL says: name the collector's HTTP port, usually 4318",
+			"protocol", protocol)
+	}
+	certificates, err := tlsConfig()
+	if err != nil {
+		log.Warn("the trace collector's certificates are not used", "err", err)
+	}
 	resource := parsePairs(os.Getenv("OTEL_RESOURCE_ATTRIBUTES"), ",")
 	resource["service.name"] = cmp.Or(os.Getenv("OTEL_SERVICE_NAME"), resource["service.name"], "gpupool")
 	resource["service.version"] = version
@@ -37,11 +48,45 @@ func Open(cfg config.Tracing, tasks *lifecycle.Tracker, installation, version st
 	return New(Options{
 		Endpoint:     collector,
 		Headers:      requestHeaders,
+		TLS:          certificates,
 		Sample:       sample,
 		Installation: installation,
 		Resource:     resource,
 		Log:          log,
 	}, tasks), nil
+}
+
+// otlpVariable returns an option of the exporter. The variable for traces takes precedence over that for all signals.
+func otlpVariable(name string) string {
+	return cmp.Or(os.Getenv("OTEL_EXPORTER_OTLP_TRACES_"+name), os.Getenv("OTEL_EXPORTER_OTLP_"+name))
+}
+
+// tlsConfig loads the CA and the client certificate that the environment names. It returns nil if there is neither.
+func tlsConfig() (*tls.Config, error) {
+	ca, cert, key := otlpVariable("CERTIFICATE"), otlpVariable("CLIENT_CERTIFICATE"), otlpVariable("CLIENT_KEY")
+	if ca == "" && cert == "" && key == "" {
+		return nil, nil
+	}
+	c := &tls.Config{MinVersion: tls.VersionTLS12}
+	if ca != "" {
+		pem, err := os.ReadFile(ca)
+		if err != nil {
+			return nil, fmt.Errorf("OTEL_EXPORTER_OTLP_CERTIFICATE: %w", err)
+		}
+		system, _ := x509.SystemCertPool() // A machine may have none.
+		c.RootCAs = cmp.Or(system, x509.NewCertPool())
+		if !c.RootCAs.AppendCertsFromPEM(pem) {
+			return nil, fmt.Errorf("expected PEM certificates in %s (OTEL_EXPORTER_OTLP_CERTIFICATE), and found none", ca)
+		}
+	}
+	if cert != "" || key != "" {
+		pair, err := tls.LoadX509KeyPair(cert, key)
+		if err != nil {
+			return nil, fmt.Errorf("OTEL_EXPORTER_OTLP_CLIENT_CERTIFICATE and OTEL_EXPORTER_OTLP_CLIENT_KEY: %w", err)
+		}
+		c.Certificates = []tls.Certificate{pair}
+	}
+	return c, nil
 }
 
 // sampleRatio is the share of traces to send: that of OTEL_TRACES_SAMPLER, or else the configured one.
@@ -89,7 +134,7 @@ func endpoint(configured string) (string, error) {
 // headers reads the request headers from file or, if that is empty, from the environment.
 func headers(file string) (map[string]string, error) {
 	if file == "" {
-		return parsePairs(cmp.Or(os.Getenv("OTEL_EXPORTER_OTLP_TRACES_HEADERS"), os.Getenv("OTEL_EXPORTER_OTLP_HEADERS")), ","), nil
+		return parsePairs(otlpVariable("HEADERS"), ","), nil
 	}
 	b, err := os.ReadFile(file)
 	if err != nil {

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"maps"
+	"math"
 	"net/http"
 	"slices"
 	"strconv"
@@ -31,6 +32,9 @@ const maxBatchSize = 512
 func (t *Tracer) export() {
 	defer close(t.done)
 	client := &http.Client{Timeout: t.opts.timeout}
+	if t.opts.TLS != nil {
+		client.Transport = &http.Transport{Proxy: http.ProxyFromEnvironment, TLSClientConfig: t.opts.TLS, ForceAttemptHTTP2: true}
+	}
 	defer client.CloseIdleConnections()
 	for {
 		batch, more := t.nextBatch()
@@ -142,12 +146,21 @@ func (t *Tracer) post(client *http.Client, body []byte) error {
 	err = fmt.Errorf("the collector answered %s: %q", resp.Status, reply)
 	switch resp.StatusCode { // OTLP defines these statuses as retryable.
 	case http.StatusTooManyRequests, http.StatusBadGateway, http.StatusServiceUnavailable, http.StatusGatewayTimeout:
-		if n, parseErr := strconv.Atoi(resp.Header.Get("Retry-After")); parseErr == nil && n > 0 {
+		if n := retrySeconds(resp.Header.Get("Retry-After"), time.Now()); n > 0 {
 			return backoff.RetryAfter(n)
 		}
 		return err
 	}
 	return backoff.Permanent(err)
+}
+
+// retrySeconds reads Retry-After, which holds seconds or a date. The result is positive only if it asks for a wait.
+func retrySeconds(header string, now time.Time) int {
+	if at, err := http.ParseTime(header); err == nil {
+		return int(math.Ceil(at.Sub(now).Seconds()))
+	}
+	seconds, _ := strconv.Atoi(header) // Anything else leaves the delay to the back-off.
+	return seconds
 }
 
 // rejectedError is OTLP's ExportTracePartialSuccess.

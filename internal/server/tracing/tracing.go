@@ -8,6 +8,7 @@ package tracing
 import (
 	"cmp"
 	"context"
+	"crypto/tls"
 	"log/slog"
 	"sync/atomic"
 	"time"
@@ -22,6 +23,7 @@ import (
 type Options struct {
 	Endpoint     string            // full OTLP/HTTP URL, such as http://127.0.0.1:4318/v1/traces
 	Headers      map[string]string // sent with each request
+	TLS          *tls.Config       // nil means the system's CAs, and no client certificate
 	Sample       float64           // sampling ratio for tasks submitted without a traceparent
 	Installation string            // seeds the IDs, which makes them unique to an installation and stable across restarts
 	Resource     map[string]string // OpenTelemetry resource attributes
