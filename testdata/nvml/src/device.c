@@ -341,6 +341,21 @@ nvmlReturn_t nvmlDeviceSetPersistenceMode(nvmlDevice_t device, nvmlEnableState_t
 	return NVML_SUCCESS;
 }
 
+// Every board has the same link, which is our choice.
+nvmlReturn_t nvmlDeviceGetMaxPcieLinkGeneration(nvmlDevice_t device, unsigned int *generation) {
+	CALL(device);
+	WANT(generation);
+	*generation = 4;
+	return NVML_SUCCESS;
+}
+
+nvmlReturn_t nvmlDeviceGetCurrPcieLinkWidth(nvmlDevice_t device, unsigned int *lanes) {
+	CALL(device);
+	WANT(lanes);
+	*lanes = 16;
+	return NVML_SUCCESS;
+}
+
 nvmlReturn_t nvmlDeviceGetComputeMode(nvmlDevice_t device, nvmlComputeMode_t *mode) {
 	CALL(device);
 	WANT(mode);

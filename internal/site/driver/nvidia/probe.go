@@ -31,7 +31,17 @@ type ProbedGPU struct {
 	Capabilities    gpu.Capabilities
 	Peers           []int  // indices of the other GPUs in its NVLink domain
 	OtherPrograms   string // describes the processes for which a server would cordon it
+
+	Unified        bool // its memory is the host's
+	HasComputeWork bool // a process other than a graphics program is on it
+	HeavilyUsed    bool // it has more load than a desktop causes, perhaps from processes that NVML does not list
 }
+
+// A GPU is heavily used beyond these, which are our choice. They allow for a browser and a video player.
+const (
+	maxQuietMiB     = 4 << 10
+	maxQuietCompute = 0.5
+)
 
 // recoveryActionNames names the values of NVML's field 230, the GPU recovery action.
 var recoveryActionNames = []string{"none", "reset", "reboot", "drain_p2p", "drain_and_reset", "recover_imex", "bus_reset", "system_reboot"}
@@ -69,17 +79,27 @@ func probe(ctx context.Context, o Options, lib nvmlClient) (ProbeResult, error) 
 	}
 	for _, c := range d.cards {
 		g := ProbedGPU{Index: c.info.Index, Minor: c.info.Minor, Name: c.Name, UUID: c.UUID, Model: c.Model, HasMIG: c.info.HasMIG}
+		g.Unified = c.info.Unified
 		if slices.ContainsFunc(o.Exclude, c.matches) {
 			c.disabledReason = "excluded"
 		}
 		if err := d.readInitialState(ctx, c); err != nil {
 			g.Problem = err.Error()
+		} else {
+			g.HasComputeWork = slices.ContainsFunc(allProcs(c.state), func(p protocol.Process) bool { return !p.Graphics })
+			g.HeavilyUsed = d.isHeavilyUsed(ctx, c)
 		}
 		p.GPUs[g.Index] = g
 	}
 	d.addCapabilities(p.GPUs)
 	p.Report = d.report(ctx, p.GPUs)
 	return p, nil
+}
+
+func (d *Driver) isHeavilyUsed(ctx context.Context, c *card) bool {
+	resp, _ := d.nvml.call(ctx, protocol.Request{Op: protocol.OpUtilization, GPU: c.UUID}) // Without an answer, memory decides.
+	return c.state.UsedMiB > maxQuietMiB ||
+		slices.ContainsFunc(resp.Utilization, func(u protocol.Utilization) bool { return u.Compute > maxQuietCompute })
 }
 
 func (d *Driver) addCapabilities(gpus []ProbedGPU) {

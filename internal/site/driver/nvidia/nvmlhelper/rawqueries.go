@@ -40,6 +40,8 @@ func (s *server) rawQueries(d nvml.Device) []protocol.RawQuery {
 		pci, ret := d.GetPciInfo()
 		return fmt.Sprintf("%s device %#x", cString(pci.BusId[:]), pci.PciDeviceId), ret
 	})
+	r.record("nvmlDeviceGetMaxPcieLinkGeneration", "", func() (any, nvml.Return) { return d.GetMaxPcieLinkGeneration() })
+	r.record("nvmlDeviceGetCurrPcieLinkWidth", "", func() (any, nvml.Return) { return d.GetCurrPcieLinkWidth() })
 	r.record("nvmlDeviceGetVirtualizationMode", "", func() (any, nvml.Return) { return d.GetVirtualizationMode() })
 	r.record("nvmlDeviceGetComputeMode", "", func() (any, nvml.Return) { return d.GetComputeMode() })
 	r.record("nvmlDeviceGetPersistenceMode", "", func() (any, nvml.Return) { return d.GetPersistenceMode() })
