@@ -69,6 +69,8 @@ func hardwareProbe(cfg config.Config) func(context.Context) (doctor.Hardware, er
 				Problem:       g.Problem,
 				Capabilities:  g.Capabilities,
 				NVLinkPeers:   g.Peers,
+				Unified:       g.Unified,
+				HeavilyUsed:   g.HeavilyUsed,
 			})
 		}
 		return h, nil

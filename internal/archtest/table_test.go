@@ -63,7 +63,7 @@ var table = []row{
 	{"lab", "lab server client models site journal core", "measures the real thing; nothing below needs it"},
 	{"cli", "cli ray slurm client server/config server/datadir models/engine models/hub models/modelfile models/prepare site/parcel site/program core/gpu core/work deploy",
 		"a client of the API, never of the engine, the loop or a driver"},
-	{"cli/doctor", "cli client site/checkpoint/protocol core/elastic core/gpu core/work deploy", "a client of the API that reads its GPU probe's results, and compares them with the assumed times"},
+	{"cli/doctor", "cli client models/cost site/checkpoint/protocol site/hostmem core/elastic core/gpu core/work deploy", "a client of the API that reads its GPU probe's results, and compares them with the assumed times"},
 	{"cli/hostcheck", "cli client server site/kubernetes journal", "connects doctor to the server's own dependencies"},
 	{"cli/journaltool", "cli server site/shim journal", "opens the journal and the data directory itself"},
 	{"cli/lab", "cli lab client core/gpu core/work deploy", "runs the simulators and benchmarks"},

@@ -65,8 +65,8 @@ writes and removes a small file in the data directory.
 on each GPU, fractions, the device fence, and parking. They need only the NVIDIA driver. It then
 puts an idle model to sleep and wakes it. A step that finds no free GPU says how to free one.
 
---report writes versions, capabilities and raw NVML answers to a file, for a bug report. The file
-contains no host names, user names, paths, processes or UUIDs.
+--report writes versions, capabilities and raw NVML answers to a file, for a bug report, also if
+--run fails or finds no server. It contains no host names, user names, paths, processes or UUIDs.
 
 With --kubernetes, or in the server's pod, it checks the cluster instead: its version, nodes,
 scheduling gate and RBAC, and what would happen to a pod. With kubernetes.shared_home, it also runs
@@ -91,11 +91,12 @@ Exit codes: 0 if no check fails (there may be warnings), 1 if one does, 2 for a 
 				TLS:           a.FindTLS(datadir.Server{}),
 				FloorProblem:  a.floorProblem,
 			})
-			if err == nil && runTests {
-				err = a.runGPUTests(c.Context(), &r)
-			}
 			if err != nil {
 				return err
+			}
+			var runErr error // It comes last, because a report is wanted most when something has gone wrong.
+			if runTests {
+				runErr = a.runGPUTests(c.Context(), &r)
 			}
 			if err := a.Print(r, func(w io.Writer, wide bool) { r.Write(w, s.verbose || wide, a.paintLevel) }); err != nil {
 				return err
@@ -106,7 +107,7 @@ Exit codes: 0 if no check fails (there may be warnings), 1 if one does, 2 for a 
 				}
 				a.PrintErrf("wrote the hardware report to %s\n", reportFile)
 			}
-			return cmdenv.Exit(r.ExitCode())
+			return cmp.Or(runErr, cmdenv.Exit(r.ExitCode()))
 		},
 	}
 	s.register(c, "show skipped checks, and the details of each check")
@@ -120,6 +121,7 @@ func (a *app) runGPUTests(ctx context.Context, r *doctor.Report) error {
 	self, err1 := os.Executable()
 	api, err2 := a.Connect()
 	if err := cmp.Or(err1, err2); err != nil {
+		r.AddUnreachableServer(err)
 		return err
 	}
 	a.PrintErrln("running test tasks on the free GPUs; this can take a few minutes")

@@ -48,6 +48,7 @@ type Result struct {
 	Detail       []string `json:"detail,omitempty"` // shown with --verbose, such as a line for each GPU
 	Effect       Effect   `json:"effect,omitempty"` // set for warn and fail
 	SafeToExport bool     `json:"-"`                // Text names no user, host or UUID, so Export includes it
+	ExportedText string   `json:"-"`                // what Export says instead of a Text that is not safe
 
 	untested bool // a step of --run that this machine allows, but that could not run now
 }
@@ -62,7 +63,12 @@ type Report struct {
 	Verdict string   `json:"verdict"` // one sentence on whether gpupool would work here
 	GPUs    []GPU    `json:"gpus,omitempty"`
 
-	mockConfig string // copy of Hardware.Report, for Export
+	RAMMiB     int64    `json:"ram_mib,omitempty"`      // of the machine
+	FreeRAMMiB int64    `json:"free_ram_mib,omitempty"` // what this process may still use, within the limits of its cgroups
+	Driver     string   `json:"driver,omitempty"`
+	Figures    []Figure `json:"figures,omitempty"` // measured by --run
+
+	MockConfig string `json:"-"` // copy of Hardware.Report, for Export
 }
 
 // Hardware is the GPU inventory that the driver reports.
@@ -94,6 +100,8 @@ type GPU struct {
 	Problem      string           `json:"problem,omitempty"` // why it could not be queried
 	Capabilities gpu.Capabilities `json:"capabilities"`
 	NVLinkPeers  []int            `json:"nvlink_peers,omitempty"`
+	Unified      bool             `json:"unified,omitempty"`      // its memory is the host's
+	HeavilyUsed  bool             `json:"heavily_used,omitempty"` // it has more load than a desktop causes
 }
 
 // ErrNoNVML is returned by Options.Hardware if this binary was built without NVML.
@@ -153,7 +161,8 @@ func checks() []check {
 // Examine runs the host checks in order.
 func Examine(ctx context.Context, o Options) Report {
 	e := newHostChecker(ctx, o)
-	r := Report{GPUs: e.gpus, mockConfig: e.hardware.Report}
+	r := Report{GPUs: e.gpus, Driver: e.driverVersion(), MockConfig: e.hardware.Report}
+	r.RAMMiB, r.FreeRAMMiB = e.hostMemoryMiB()
 	for _, c := range checks() {
 		r.add(c.group, c.name, c.run(e))
 	}
@@ -175,6 +184,14 @@ func (r *Report) add(group, check string, x Result) {
 		r.Skipped++
 	}
 	r.Results = append(r.Results, x)
+}
+
+// AddStep records a step that the caller has run itself, beside those of AddSmokeTest.
+func (r *Report) AddStep(name string, x Result) {
+	if x.Level == Warn || x.Level == Fail {
+		x.Effect = Degraded
+	}
+	r.add("run", name, x)
 }
 
 // ExitCode returns the process exit code: 1 if any check failed.

@@ -21,9 +21,16 @@ func (r Report) Export(version string) string {
 	for _, x := range r.Results {
 		fmt.Fprintf(&b, "#   %-4s  %s\n", x.Level, x.Check)
 		if x.SafeToExport {
-			fmt.Fprintf(&b, "#         %s\n", withoutPaths(format.Printable(x.Text)))
+			x.ExportedText = x.Text
+		}
+		if x.ExportedText != "" {
+			fmt.Fprintf(&b, "#         %s\n", withoutPaths(format.Printable(x.ExportedText)))
 		}
 	}
+	if r.RAMMiB > 0 {
+		fmt.Fprintf(&b, "#\n# RAM: %d MiB, of which gpupool may use %d MiB now; %s\n", r.RAMMiB, r.FreeRAMMiB, plural(runtime.GOMAXPROCS(0), "CPU"))
+	}
+	r.writeFigures(&b, "# ")
 	for _, g := range r.GPUs {
 		fmt.Fprintf(&b, "#\n# GPU %d: %s, %d MiB, MIG %s\n", g.Index, format.Printable(g.Name), g.MemoryMiB, g.MIG)
 		caps := g.Capabilities
@@ -39,7 +46,7 @@ func (r Report) Export(version string) string {
 			{"nvlink", caps.NoNVLinkReason},
 		} {
 			switch {
-			case r.mockConfig == "" || g.Problem != "" || (c.name == "mig-change" && g.MIG == "none"):
+			case r.MockConfig == "" || g.Problem != "" || (c.name == "mig-change" && g.MIG == "none"):
 				// Print nothing: NVML or the GPU did not respond, or the capability does not apply.
 			case c.unsupportedReason == "":
 				fmt.Fprintf(&b, "#   %s: yes\n", c.name)
@@ -48,10 +55,10 @@ func (r Report) Export(version string) string {
 			}
 		}
 	}
-	if r.mockConfig == "" {
+	if r.MockConfig == "" {
 		return b.String() + "\n# NVML reported no GPU.\nfail nvmlInit DRIVER_NOT_LOADED\n"
 	}
-	return b.String() + "\n" + r.mockConfig
+	return b.String() + "\n" + r.MockConfig
 }
 
 // withoutPaths masks the file names in an error message.

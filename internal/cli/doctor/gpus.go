@@ -170,8 +170,8 @@ func (hc *hostChecker) checkDriverVersion() Result {
 			withDetail(lines...)
 	}
 	if lessVersion(installed, "580") {
-		return ok("driver %s runs %s, but engines must be built for CUDA 12: pip install vllm brings CUDA 13, which needs driver 580",
-			installed, plural(len(hc.gpus), "GPU")).withDetail(lines...)
+		return warn("driver %s runs %s, but engines must be built for CUDA 12: pip install vllm brings CUDA 13, which needs driver 580 "+
+			"(docs/nvidia.md has the command for CUDA 12)", installed, plural(len(hc.gpus), "GPU")).withDetail(lines...)
 	}
 	return ok("driver %s is new enough for %s", installed, plural(len(hc.gpus), "GPU")).withDetail(lines...)
 }

@@ -39,6 +39,7 @@ func (r Report) Write(w io.Writer, verbose bool, paint func(Level, string) strin
 			fmt.Fprintf(w, "%s$ %s\n", indent, format.Printable(f))
 		}
 	}
+	r.writeFigures(w, "")
 	if len(skipped) > 0 {
 		fmt.Fprintf(w, "not applicable here (see --verbose): %s\n", strings.Join(skipped, ", "))
 	}

@@ -2,7 +2,6 @@ package doctor
 
 import (
 	"bufio"
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -13,7 +12,6 @@ import (
 
 	apiclient "github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
-	"github.com/gpupool/gpupool/internal/core/elastic"
 	"github.com/gpupool/gpupool/internal/site/checkpoint/protocol"
 )
 
@@ -41,9 +39,17 @@ type SmokeTest struct {
 
 	FreeRAM func() (mib int64, err error) // what a process of this machine may still use
 
+	// These are optional, and for a caller that runs a server of its own.
+	KeepMIGMode   bool              // leave out a step that would turn MIG on
+	NoFenceReason string            // why the server cannot fence tasks; a probe without a fence would open every GPU
+	ModelTimeout  time.Duration     // for all stages of the model's step; default 10 minutes
+	Progress      func(step string) // called before each step, and each stage of the model's
+
+	report   *Report
 	freeGPUs []apitype.GPU
 	allGPUs  []apitype.GPU
 	probes   []*probe // of the current step
+	stage    string   // what the current step is doing
 
 	modelsAtStart apitype.ModelList // to tell which models get requests during the run
 }
@@ -55,10 +61,11 @@ type probe struct {
 	lines  *bufio.Scanner
 }
 
-// AddSmokeTest runs the steps of doctor --run and adds their results to the report.
+// AddSmokeTest runs the steps of doctor --run and adds their results to the report. That is complete after an error too.
 func (r *Report) AddSmokeTest(ctx context.Context, x SmokeTest) error {
 	self, err := x.API.Whoami(ctx)
 	if err != nil {
+		r.AddUnreachableServer(err)
 		return err
 	}
 	if strings.HasPrefix(self.Hardware, "fake") {
@@ -66,20 +73,66 @@ func (r *Report) AddSmokeTest(ctx context.Context, x SmokeTest) error {
 		r.Verdict += "; no step ran"
 		return nil
 	}
+	x.report = r
 	x.modelsAtStart, _ = x.API.ModelList(ctx) // On error, the models' step fails too.
 	x.awaitEmptyWorkers(ctx)
 	failedBefore, firstStep := r.Failed, len(r.Results)
-	// Fractions are checked first, because they may turn MIG on. The next step takes whole GPUs, which turns it off.
-	r.add("run", "run-fractions", x.step(ctx, x.checkFractions))
-	r.add("run", "run-kernel", x.step(ctx, x.checkKernels))
-	r.add("run", "run-fence", x.step(ctx, x.checkFence))
-	r.add("run", "run-park", x.step(ctx, x.checkParking))
-	r.add("run", "run-model", x.checkModelSleep(ctx))
+	onProbes := func(check func(context.Context) (Result, error)) func(context.Context) Result {
+		return func(ctx context.Context) Result { return x.step(ctx, check) }
+	}
+	for _, step := range []struct {
+		name string
+		run  func(context.Context) Result
+	}{
+		// Fractions are checked first, because they may turn MIG on. The next step takes whole GPUs, which turns it off.
+		{"run-fractions", onProbes(x.checkFractions)},
+		{"run-kernel", onProbes(x.checkKernels)},
+		{"run-fence", onProbes(x.checkFence)},
+		{"run-park", onProbes(x.checkParking)},
+		{"run-model", x.checkModelSleep},
+	} {
+		result := interrupted()
+		if ctx.Err() == nil {
+			x.progress(step.name)
+			result = step.run(ctx)
+		}
+		if ctx.Err() != nil && result.Level == Fail { // The interruption is the cause, not the machine.
+			result = interrupted()
+		}
+		r.add("run", step.name, result)
+	}
 	if r.Failed > failedBefore {
 		r.Verdict = "tasks do not work as they should here; attach the file of --report to a bug report"
 	}
 	r.Verdict += "; " + describeCoverage(r.Results[firstStep:])
 	return ctx.Err()
+}
+
+// AddUnreachableServer records that no step of doctor --run could be tried.
+func (r *Report) AddUnreachableServer(err error) {
+	result := notTested("the steps need a running server: %s", brief(err))
+	result.ExportedText = "not tested: no server is running, or it refused the caller"
+	r.add("run", "run", result)
+	r.Verdict += "; no step ran"
+}
+
+func (s *SmokeTest) progress(step string) {
+	if s.Progress != nil {
+		s.Progress(step)
+	}
+}
+
+func interrupted() Result {
+	r := notTested("the run was interrupted")
+	r.SafeToExport = true
+	return r
+}
+
+// failed is the result for an error whose text may name a user, a host or a model.
+func failed(stage string, err error) Result {
+	r := fail(Degraded, "%s", err)
+	r.ExportedText = stage + " failed: " + ErrorKind(err.Error())
+	return r
 }
 
 // step runs one check with a deadline, and ends its tasks.
@@ -89,19 +142,22 @@ func (s *SmokeTest) step(ctx context.Context, check func(context.Context) (Resul
 	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
 	defer cancel()
 	var result Result
+	s.stage = "running its task"
 	err := s.listGPUs(ctx)
 	if err == nil {
 		result, err = check(ctx)
 	}
 	switch probeErr, isProbeErr := errors.AsType[probeError](err); {
 	case errors.Is(err, errQueued): // The reason may name a tenant, so it is not exported.
-		return notTested("%s", err).withFix(s.howToFree(ctx)...)
+		result = notTested("%s", err).withFix(s.howToFree(ctx)...)
+		result.ExportedText = "not tested: " + errQueued.Error()
+		return result
 	case errors.Is(err, errNoFreeGPU):
 		result = notTested("%s", err).withFix(s.howToFree(ctx)...)
 	case isProbeErr:
 		result = fail(Degraded, "%s", probeErr)
 	case err != nil:
-		return fail(Degraded, "%s", err)
+		return failed(s.stage, err)
 	}
 	result.SafeToExport = true // Its text names no user or host.
 	return result
@@ -215,126 +271,4 @@ func (s *SmokeTest) rerun(ctx context.Context, p *probe) error {
 		return nil
 	}
 	return probeError{fmt.Errorf("task %d was restarted, and lost its GPU memory: see gpupool show %[1]d", p.ID)}
-}
-
-// checkKernels runs a kernel on every free GPU. The probes all stay running, so each is placed on a different GPU.
-func (s *SmokeTest) checkKernels(ctx context.Context) (Result, error) {
-	var firstErr error
-	notStarted, started := errNoFreeGPU, 0
-	for _, g := range s.freeGPUs {
-		if _, err := s.startProbe(ctx, g, "1", 0); errors.Is(err, errQueued) { // An empty GPU may be kept for the models.
-			notStarted = err
-		} else {
-			firstErr = cmp.Or(firstErr, err)
-			started++
-		}
-	}
-	if started == 0 {
-		return Result{}, notStarted
-	}
-	// If a probe has failed, step reports firstErr and discards this message.
-	return ok("a kernel computed the right result on %d of %d GPUs, each with the granted UUID", started, len(s.allGPUs)), firstErr
-}
-
-// checkFence checks that a task cannot see other GPUs by unsetting CUDA_VISIBLE_DEVICES.
-func (s *SmokeTest) checkFence(ctx context.Context) (Result, error) {
-	if len(s.allGPUs) == 1 {
-		return skip("there is no other GPU to hide"), nil
-	}
-	if len(s.freeGPUs) == 0 {
-		return Result{}, errNoFreeGPU
-	}
-	_, err := s.startProbe(ctx, s.freeGPUs[0], "1", 0, "env", "-u", "CUDA_VISIBLE_DEVICES")
-	if probeErr, isProbeErr := errors.AsType[probeError](err); isProbeErr {
-		return fail(Degraded, "without CUDA_VISIBLE_DEVICES, %s; fencing needs process.fence and a server that runs as root", probeErr), nil
-	}
-	return ok("a task without CUDA_VISIBLE_DEVICES sees only its own GPU"), err
-}
-
-// checkFractions checks that a fractional GPU has a memory limit, and that its task survives the cancellation of a
-// second fractional task.
-func (s *SmokeTest) checkFractions(ctx context.Context) (Result, error) {
-	if len(s.freeGPUs) == 0 {
-		return Result{}, errNoFreeGPU
-	}
-	shared := slices.DeleteFunc(slices.Clone(s.allGPUs), func(g apitype.GPU) bool { return g.Milli == 0 || g.Milli >= 1000 })
-	if len(shared) > 0 {
-		return notTested("a fraction would be placed beside a running task").withFix(s.howToFreeAll(ctx, shared)...), nil
-	}
-	g := s.freeGPUs[0]
-	p, err := s.startProbe(ctx, g, "1/4", g.MemoryMiB*2/3)
-	if err != nil {
-		return Result{}, err
-	}
-	limitExpected := p.Enforcement != "soft" && // Time-slicing enforces no limit.
-		len(g.Capabilities.MIGInstances) == 0 // A static MIG instance may exceed the request.
-	if limitExpected && !p.result.Capped {
-		return fail(Degraded, "a quarter of a GPU allocated two thirds of its memory, although its isolation is %s", p.Enforcement), nil
-	}
-
-	neighbour, err := s.startProbe(ctx, g, "1/4", 0)
-	if err != nil {
-		return Result{}, err
-	}
-	_, err = s.API.Cancel(ctx, neighbour.ID)
-	return ok("a quarter of a GPU has %d SMs and %s isolation, and survives its neighbour's cancellation", p.result.SMs, p.Enforcement),
-		cmp.Or(err, s.awaitFreed(ctx, neighbour), s.rerun(ctx, p)) // Both calls run, and any error overrides the message.
-}
-
-// checkParking checks that a task's GPU memory is intact after it is parked (suspended to host memory) and woken.
-func (s *SmokeTest) checkParking(ctx context.Context) (Result, error) {
-	if len(s.freeGPUs) == 0 {
-		return Result{}, errNoFreeGPU
-	}
-	if checkpoint := s.freeGPUs[0].Capabilities.Checkpoint; !checkpoint.Available {
-		return skip("%s", checkpoint.Why), nil
-	}
-	p, err := s.startProbe(ctx, s.freeGPUs[0], "1", 0)
-	if err != nil {
-		return Result{}, err
-	}
-
-	// Wait for a measurement of the task's GPU memory. Without one, parking reserves host memory for a full GPU.
-	doneWaiting := func() bool {
-		measured := p.Usage != nil && p.Usage.MemoryMiB > 0
-		return measured || p.RunSeconds > 30 || p.Terminal()
-	}
-	if err := s.await(ctx, p, doneWaiting); err != nil {
-		return Result{}, err
-	}
-
-	beforeParking := p.Task // An attempt to park discards the measurement.
-	parkSeconds, err := s.transition(ctx, p, "park", "parked")
-	if err != nil {
-		// The probe runs on this machine, so doctor can see the RAM that it would have been parked in.
-		freeMiB, ramErr := s.FreeRAM()
-		if finding := describeShortRAMToPark(beforeParking, s.freeGPUs[0], freeMiB); finding != "" && ramErr == nil {
-			return notTested("%s", finding), nil
-		}
-		return Result{}, err
-	}
-	wakeSeconds, err := s.transition(ctx, p, "wake", "running")
-	// The rerun verifies the memory. Any error overrides the message (see step).
-	return ok("%d MiB are intact after parking in %.1f s and waking in %.1f s (assumed: %.1f s each)",
-		protocol.KernelMiB, parkSeconds, wakeSeconds, elastic.ParkCost(protocol.KernelMiB).Resume.Seconds()), cmp.Or(err, s.rerun(ctx, p))
-}
-
-// transition parks or wakes a probe, and returns the seconds that it took.
-func (s *SmokeTest) transition(ctx context.Context, p *probe, action, wantState string) (float64, error) {
-	began := time.Now()
-	if _, err := s.API.Act(ctx, p.ID, action); err != nil {
-		return 0, err
-	}
-	// Wait until the task has settled, even in the wrong state: after a failed transition it keeps running or is
-	// restarted. A running task has settled only if its member is running too, and is not being suspended, for example.
-	err := s.await(ctx, p, func() bool {
-		if p.State == "running" {
-			return len(p.Members) > 0 && p.Members[0].Phase == "running"
-		}
-		return p.State == wantState || p.Terminal()
-	})
-	if err == nil && p.State != wantState {
-		err = fmt.Errorf("task %d did not %s: %s", p.ID, action, p.Reason.Message)
-	}
-	return time.Since(began).Seconds(), err
 }

@@ -1,6 +1,7 @@
 package doctor
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 
@@ -14,6 +15,7 @@ import (
 type placedEngine struct {
 	apitype.ModelEngine
 	availableMiB int64
+	devices      []string // the UUIDs of its worker's GPUs
 }
 
 func (s *SmokeTest) engineOf(ctx context.Context, name string) (found placedEngine) {
@@ -21,7 +23,8 @@ func (s *SmokeTest) engineOf(ctx context.Context, name string) (found placedEngi
 	for _, g := range list.GPUs {
 		for _, e := range g.Engines {
 			if e.Model == name {
-				found = placedEngine{e, g.HostCapacityMiB - g.HostBookedMiB + e.HostMiB}
+				found = placedEngine{e, g.HostCapacityMiB - g.HostBookedMiB + e.HostMiB, g.Devices}
+				found.Devices = cmp.Or(e.Devices, len(g.Devices))
 			}
 		}
 	}
@@ -45,25 +48,20 @@ func describeShortRAM(e placedEngine, fit apitype.ModelFit) string {
 }
 
 // restWithoutRAM tests an engine that has stayed awake, or gone to disk, when it was told to sleep. finding says why.
-// The Result counts only if the error is nil.
-func (s *SmokeTest) restWithoutRAM(ctx context.Context, e placedEngine, finding string) (Result, error) {
+func (t *modelTest) restWithoutRAM(ctx context.Context, e placedEngine, finding string) (Result, error) {
 	if e.ReloadS == 0 { // Its start has just been timed, or it was running already, and a stop would make its users wait.
 		return warn("%s; its weights cannot rest on disk either, which needs vLLM 0.36 and plain weights, "+
 			"so a swap stops its engine, whose start took %.1f s", finding, e.StartS), nil
 	}
-	if !e.OnDisk {
-		if _, err := s.transitionModel(ctx, e.Model, s.API.SleepModelToDisk, "asleep"); err != nil {
-			return Result{}, err
-		}
-	}
-	reload, err := s.transitionModel(ctx, e.Model, s.API.LoadModel, "awake")
+	reload, err := t.restOnDisk(ctx, e)
 	if err != nil {
 		return Result{}, err
 	}
-	loaders, err := s.compareLoaders(ctx, e.Model)
+	t.addGPUMemory(t.current(ctx), t.engineOf(ctx, t.name))
+	loaders, err := t.compareLoaders(ctx)
 	return warn("%s; an engine of %d MiB answers the same after resting on disk instead; %s, against %.1f s for its start; "+
 		"a pause in mid-answer can be checked only across a sleep in RAM; %s",
-		finding, e.AwakeMiB, describeReload(e.ModelEngine, reload), e.StartS, loaders), err
+		finding, e.AwakeMiB, reload, e.StartS, loaders), err
 }
 
 func describeReload(e apitype.ModelEngine, seconds float64) string {

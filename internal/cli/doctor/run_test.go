@@ -54,7 +54,7 @@ func TestShortRAM(t *testing.T) {
 		{20, true, "kept for other models"},
 		{64, false, ""},
 	} {
-		e := placedEngine{apitype.ModelEngine{HostMiB: 3 << 10, OnDisk: c.onDisk}, c.availableGiB << 10}
+		e := placedEngine{apitype.ModelEngine{HostMiB: 3 << 10, OnDisk: c.onDisk}, c.availableGiB << 10, nil}
 		unittest.Contains(t, "finding", describeShortRAM(e, fit), c.want)
 	}
 }

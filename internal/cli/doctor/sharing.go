@@ -2,10 +2,13 @@ package doctor
 
 import (
 	"fmt"
+	"os"
+	"runtime"
 	"slices"
 	"strings"
 
 	"github.com/gpupool/gpupool/internal/core/gpu"
+	"github.com/gpupool/gpupool/internal/site/hostmem"
 )
 
 // gpuClient is a program that keeps GPUs open.
@@ -174,6 +177,9 @@ func (hc *hostChecker) checkParking() Result {
 		return warn("tasks cannot be parked on %s", why)
 	}
 	driver := hc.driverVersion()
+	if why := whyParkingMayFail(runtime.GOARCH, driver); why != "" {
+		return warn("%s; it is tried all the same", why)
+	}
 	total, free := hc.hostMemoryMiB()
 	var largest int64
 	for _, g := range hc.gpus {
@@ -190,6 +196,17 @@ func (hc *hostChecker) checkParking() Result {
 		driver, plural(int(free/largest), "full GPU"), free)
 }
 
+// whyParkingMayFail returns a doubt that is no reason to refuse parking, because some older driver may work, or "".
+// NVIDIA/cuda-checkpoint's issue 51 shows driver 580 refusing on Arm, and NVIDIA/nvcf's issue 730 names 595.
+func whyParkingMayFail(arch, driver string) string {
+	if arch != "arm64" || driver == "" || !lessVersion(driver, "595") {
+		return ""
+	}
+	return "parking on Arm probably needs driver 595 or later, and this is " + driver
+}
+
+// hostMemoryMiB returns the machine's RAM, and how much of it a checkpoint may take. That is the figure by which parking is
+// refused, which heeds the limit of a container.
 func (hc *hostChecker) hostMemoryMiB() (total, free int64) {
 	for line := range strings.Lines(hc.readFile("proc/meminfo")) {
 		var kib int64
@@ -199,6 +216,9 @@ func (hc *hostChecker) hostMemoryMiB() (total, free int64) {
 		if _, err := fmt.Sscanf(line, "MemAvailable: %d kB", &kib); err == nil {
 			free = kib >> 10
 		}
+	}
+	if mib, _, err := hostmem.Available(hc.opts.System.FS, os.Getpid()); err == nil {
+		free = max(mib, 0)
 	}
 	return total, free
 }

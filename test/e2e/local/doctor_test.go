@@ -32,7 +32,7 @@ func TestDoctorOverMock(t *testing.T) {
 		text  string
 	}{
 		"library": {doctor.OK, "NVML answers: driver 570.124.06, 2 GPUs"},
-		"driver":  {doctor.OK, "driver 570.124.06 runs 2 GPUs, but engines must be built for CUDA 12"},
+		"driver":  {doctor.Warn, "driver 570.124.06 runs 2 GPUs, but engines must be built for CUDA 12"},
 		"health":  {doctor.Fail, "GPU 1 needs drain and reset"},
 		"mig":     {doctor.OK, "GPU 1: MIG is off, and gpupool changes that"},
 	} {
