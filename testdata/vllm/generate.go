@@ -20,6 +20,7 @@ import (
 const (
 	minPromptTokens = 8 // A longer prompt has a token for each word.
 	defaultTokens   = 4
+	shortCopy       = 256 // tokens, as in gpupool's check of a pause
 	throttledPace   = 200 * time.Millisecond
 
 	// pausedMessage comes with status 503 (v1/engine/core.py, _reject_add_while_paused).
@@ -159,8 +160,8 @@ func (e *engine) step(ctx context.Context, s *sequence) string {
 // generate emits tokens of the form "WEIGHTS+ADAPTER#N ", or copies words, and returns their number and the finish reason.
 func (e *engine) generate(ctx context.Context, s *sequence, limit int64, emit func(string)) (int64, string) {
 	for n := range limit {
-		// Tokens take no time by default, so a streamed copy would end before any sleep could begin.
-		if s.copies != nil && s.streams && !s.resumed && n > copiedRun {
+		// Tokens take no time by default, so a short streamed copy would end before any sleep could begin.
+		if s.copies != nil && s.streams && !s.resumed && n > copiedRun && limit <= shortCopy {
 			time.Sleep(throttledPace)
 		}
 		wakes := s.wakes
@@ -169,7 +170,7 @@ func (e *engine) generate(ctx context.Context, s *sequence, limit int64, emit fu
 			return n, "abort"
 		}
 		token := fmt.Sprintf("%s#%d ", source, n)
-		if s.copies != nil && !strings.HasPrefix(source, garbage) {
+		if s.copies != nil && !strings.HasPrefix(source, garbage) && !s.hasStaleCache(limit) {
 			token = " " + s.copies[int(n)%len(s.copies)]
 		}
 		resumes := n > 0 && s.wakes != wakes

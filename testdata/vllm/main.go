@@ -43,7 +43,7 @@ func (e *engine) serve() error {
 	if err != nil {
 		return err
 	}
-	if err := e.start(); err != nil {
+	if err := cmp.Or(e.start(), plantedError("start")); err != nil {
 		return err
 	}
 	listener, err := new(net.ListenConfig).Listen(context.Background(), "tcp", net.JoinHostPort(e.opts.text("--host", ""), e.opts.text("--port", "8000")))

@@ -135,7 +135,7 @@ func (e *engine) handleSleep(w http.ResponseWriter, r *http.Request) {
 
 func (e *engine) handleWake(w http.ResponseWriter, r *http.Request) {
 	tags := r.URL.Query()["tags"]
-	if err := e.wake(tags); err != nil {
+	if err := cmp.Or(e.wake(tags), plantedError("wake")); err != nil {
 		coreFailed(w, "wake_up", err)
 		return
 	}
