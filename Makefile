@@ -41,6 +41,10 @@ build: setup ## build bin/gpupool
 demo: build ## serve real models and queue real processes on fake GPUs
 	@./scripts/demo.sh
 
+.PHONY: report
+report: ## test gpupool on this machine's free GPUs, and write a report to send to us (20-40 min)
+	@./scripts/hardware-report.sh --run
+
 .PHONY: test
 test: setup-tests ## run the short tests, and list the skipped ones (3 min)
 	@./scripts/test.sh -short

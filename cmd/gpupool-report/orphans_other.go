@@ -1,0 +1,5 @@
+//go:build !linux
+
+package main
+
+func adoptOrphans() {} // No task is started without NVIDIA's driver.

@@ -1,0 +1,30 @@
+package engine
+
+import "strings"
+
+// CopyTask is a prompt of a PauseTrial, for a caller that sends its own requests. It has one right continuation.
+type CopyTask struct {
+	Prompt string
+	cycle  string // that the right answer repeats
+}
+
+// DrawCopyTasks draws the lists of a trial, for a model that needs no BOS token.
+func DrawCopyTasks() (tasks []CopyTask) {
+	trial := new(Client).NewPauseTrial(Abilities{}, nil)
+	defer trial.Close()
+	for _, l := range trial.lists {
+		cue := " " + strings.Join(strings.Fields(l.cycle)[:cueWords], " ")
+		tasks = append(tasks, CopyTask{Prompt: strings.Repeat(l.cycle, 3) + cue, cycle: l.cycle[len(cue):] + cue})
+	}
+	return tasks
+}
+
+// RightBytes returns the length of the beginning of an answer that is a right copy.
+func (t CopyTask) RightBytes(answer string) int {
+	for i := range len(answer) {
+		if answer[i] != t.cycle[i%len(t.cycle)] {
+			return i
+		}
+	}
+	return len(answer)
+}
