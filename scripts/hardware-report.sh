@@ -29,7 +29,7 @@ give_up() {
 
 build() {
   [[ $(uname) == Linux ]] || give_up "it needs Linux with an NVIDIA GPU"
-  command -v "${CC:-gcc}" >/dev/null ||
+  [[ -n ${CC:-} ]] || command -v gcc >/dev/null ||
     give_up "gcc is not installed" "As root, run: apt-get install -y gcc g++ libc6-dev (on RHEL: dnf install -y gcc gcc-c++)"
   [[ -e bin/gpupool ]] || (($(df -Pk . | awk 'NR == 2 { print $4 }') >= 3000000)) ||
     give_up "less than 3 GB of disk are free" "Free up to 35 GB, or clone gpupool onto a larger disk."

@@ -70,7 +70,11 @@ func (r *run) ownCache() string { return filepath.Join(r.dir, "models") }
 // findCached returns a model's directory in the user's cache or in that of an earlier run, or "".
 func (r *run) findCached(m publicModel) string {
 	for _, cache := range []string{hub.Cache(os.Environ()), r.ownCache()} {
-		if dir := modelfile.Cached(hub.Source{ID: m.id}, cache); cache != "" && dir != "" {
+		dir := modelfile.Cached(hub.Source{ID: m.id}, cache)
+		if cache == "" || dir == "" {
+			continue
+		}
+		if files, err := modelfile.Read(dir, "", nil); err == nil && files.WeightsMiB > 0 { // A cache may have only a part of it.
 			return dir
 		}
 	}

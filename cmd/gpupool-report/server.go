@@ -77,6 +77,7 @@ func (r *run) serve(ctx context.Context) doctor.Result {
 	s.mpsDirs, _ = filepath.Glob(mpsParent + "/*") // The pattern is well-formed.
 	r.server = s
 	if _, err := s.StartGpupool(ctx, "--config", r.configFile()); err != nil {
+		s.Process = nil // It has ended, and its ID may be reused.
 		return failure("starting gpupool serve", errors.New(lastLines(err.Error(), 3)))
 	}
 	token, err := os.ReadFile(filepath.Join(r.scratch, "data", datadir.AdminToken))
@@ -86,14 +87,15 @@ func (r *run) serve(ctx context.Context) doctor.Result {
 	if err != nil {
 		return failure("connecting to the server", err)
 	}
-	if err := r.addModel(ctx, first, 1); err != nil {
+	if err := r.addModel(ctx, first); err != nil {
 		return failure("gpupool models add", err)
 	}
 	return said(doctor.OK, "a server of its own runs as %s on %s", map[bool]string{true: "root", false: "an ordinary user"}[os.Geteuid() == 0], describeGPUs(r.gpus))
 }
 
-// addModel adds a copy as the README does. Its own seed keeps it from sharing an engine with the other, as fine-tunes do.
-func (r *run) addModel(ctx context.Context, name string, seed int) error {
+// addModel adds a copy as the README does. A variable of its own keeps it from sharing an engine with the other, as
+// fine-tunes do. A flag would do that too, but most flags turn off the copy-once sleep.
+func (r *run) addModel(ctx context.Context, name string) error {
 	home, ownHome := os.Getenv("HOME"), filepath.Join(r.dir, "home")
 	if err := os.MkdirAll(ownHome, 0o750); err != nil {
 		return err
@@ -103,11 +105,11 @@ func (r *run) addModel(ctx context.Context, name string, seed int) error {
 	if strings.HasPrefix(r.vllm, home+"/.local/") { // pip install --user
 		env = append(env, "PYTHONUSERBASE="+home+"/.local")
 	}
-	args := []string{"models", "add", name, r.modelDir}
+	args := []string{"models", "add", name, r.modelDir, "--env", "REPORT_COPY=" + name}
 	for _, entry := range env {
 		args = append(args, "--env", entry)
 	}
-	args = append(args, "--", "--max-model-len", strconv.Itoa(contextTokens), "--seed", strconv.Itoa(seed))
+	args = append(args, "--", "--max-model-len", strconv.Itoa(contextTokens))
 	cmd := exec.CommandContext(ctx, r.gpupool, args...)
 	cmd.Env = slices.Concat(os.Environ(), r.server.Env,
 		[]string{"GPUPOOL_SERVER=" + r.server.socket, "GPUPOOL_TOKEN=" + r.server.token, "PATH=" + filepath.Dir(r.vllm) + ":" + os.Getenv("PATH")})
@@ -195,10 +197,10 @@ func (r *run) cleanUp(ctx context.Context) {
 	}
 	if s != nil && s.Process != nil {
 		s.Stop()
-		_ = os.WriteFile(r.logFile("server"), s.Output(), 0o600)
 	}
 	killDescendants()
 	if s != nil {
+		_ = os.WriteFile(r.logFile("server"), s.Output(), 0o600)
 		s.removeTraces()
 	}
 	if r.scratch != "" {
@@ -219,6 +221,8 @@ func (r *run) keepLog(ctx context.Context, model string) {
 
 // cancelTasks waits until the server has ended its tasks, because only it removes their cgroups and stops MPS in good order.
 func (s *server) cancelTasks(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, time.Minute)
+	defer cancel()
 	for ; ; time.Sleep(100 * time.Millisecond) {
 		tasks, err := client.All(s.api.Tasks(ctx, client.TaskQuery{States: []string{"active"}, Brief: true}))
 		gpus, _ := client.All(s.api.GPUs(ctx, client.GPUQuery{}))

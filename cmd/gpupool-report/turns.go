@@ -45,16 +45,13 @@ func (r *run) startCopies(ctx context.Context) doctor.Result {
 	if !slices.ContainsFunc(r.report.Figures, func(f doctor.Figure) bool { return f.Name == "start" }) {
 		return notTested("the model did not start in run-model")
 	}
-	if _, err := s.await(ctx, first, func(m apitype.Model) bool { return !m.Unloading }); err != nil {
-		return failure("unloading the model", err)
-	}
-	s.cancelTasks(ctx) // Its worker may be on another GPU.
+	s.cancelTasks(ctx) // doctor has unloaded the model, but its worker may still hold another GPU.
 	for _, g := range r.gpus[1:] {
 		if _, err := s.api.JudgeGPU(ctx, g.UUID, "cordon", "the copies are to share one GPU"); err != nil {
 			return failure("cordoning the other GPUs", err)
 		}
 	}
-	if err := r.addModel(ctx, second, 2); err != nil {
+	if err := r.addModel(ctx, second); err != nil {
 		return failure("gpupool models add", err)
 	}
 	for _, name := range []string{first, second} {
