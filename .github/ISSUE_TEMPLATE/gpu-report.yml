@@ -5,14 +5,14 @@ body:
   - type: markdown
     attributes:
       value: |
-        With the server running, please run:
+        In a clone, please run `make report`. If a gpupool server is running, run this instead:
 
         ```sh
         gpupool models unload --all    # frees the GPUs; leave it out on a server in use
-        sudo gpupool doctor --run --report gpupool-report.txt
+        sudo gpupool doctor --run --report gpupool-report.txt    # as root, leave out sudo
         ```
 
-        It starts short tasks on free GPUs only. The file has no host names, user names, paths or UUIDs.
+        Both use only GPUs on which nobody computes. The file has no host names, user names, paths or UUIDs.
   - type: input
     id: hardware
     attributes:
@@ -23,11 +23,9 @@ body:
   - type: textarea
     id: output
     attributes:
-      label: What doctor printed
+      label: What it printed, if a step failed
       description: Unlike the file, this can have names and paths. Remove what is private.
       render: text
-    validations:
-      required: true
   - type: textarea
     id: report
     attributes:

@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"encoding/json"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -67,5 +68,15 @@ func TestDoctorRunOnFakeGPUs(t *testing.T) {
 	t.Parallel()
 	if got := harness.Serve(t, "1xH100-80GB").Run("doctor", "--run"); !strings.Contains(got.Stdout, "proves nothing") {
 		t.Error(got)
+	}
+}
+
+func TestDoctorRunWritesItsFileWithoutAServer(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	file := filepath.Join(dir, "report")
+	got := harness.Run(exec.CommandContext(t.Context(), harness.Binary(t), "doctor", "--run", "--data", dir, "--report", file))
+	if text, err := os.ReadFile(file); err != nil || !strings.Contains(string(text), "not tested: no server") || got.Code == 0 {
+		t.Errorf("want a failure, and a file that says why; got %v\n%s\n%s", err, got, text)
 	}
 }

@@ -29,19 +29,19 @@ type rentedMachine struct {
 	start     string // how long an engine takes to start; it rests on disk by itself only if a reload is faster
 }
 
-// readmeCommands returns the gpupool commands of some sections of the README. The others install things, and are
-// followed by scripts/readme.sh.
-func readmeCommands(t *testing.T, sections ...string) (commands []string) {
-	text, err := os.ReadFile(filepath.Join(hosttest.RepoRoot(t), "README.md"))
+// commandsOf returns the gpupool commands of a section of a page. The README's others install things, and are followed by
+// scripts/readme.sh.
+func commandsOf(t *testing.T, page, wanted string) (commands []string) {
+	text, err := os.ReadFile(filepath.Join(hosttest.RepoRoot(t), page))
 	harness.Must(t, err)
 	section, isCode := "", false
 	for line := range strings.SplitSeq(string(text), "\n") {
 		command := strings.TrimPrefix(line, "sudo ")
-		if title, ok := strings.CutPrefix(line, "## "); ok {
-			section = title
+		if strings.HasPrefix(line, "##") {
+			section = strings.TrimLeft(line, "# ")
 		} else if strings.HasPrefix(line, "```") {
 			isCode = line == "```sh"
-		} else if isCode && slices.Contains(sections, section) && strings.HasPrefix(command, "gpupool ") {
+		} else if isCode && section == wanted && strings.HasPrefix(command, "gpupool ") {
 			commands = append(commands, command)
 		}
 	}
@@ -89,7 +89,7 @@ func (s *modelServer) typeCommand(line string) harness.Result {
 
 // followREADME returns what doctor printed, and the file that it wrote. It leaves out the commands that begin with except.
 func (s *modelServer) followREADME(except ...string) (printed, file string) {
-	for _, line := range readmeCommands(s.t, "Serve models", "Report from your GPU") {
+	for _, line := range slices.Concat(commandsOf(s.t, "README.md", "Serve models"), commandsOf(s.t, "docs/nvidia.md", "On an installed server")) {
 		if slices.ContainsFunc(except, func(prefix string) bool { return strings.HasPrefix(line, prefix) }) {
 			continue
 		}
@@ -127,6 +127,7 @@ func TestREADMEGivesACompleteReport(t *testing.T) {
 		"A10-fast-start":  {rentedMachine{"1 A10", "14GiB", "0.36.0", "0s"}, "ok ok skip ok warn", oneGPU, "GiB more would do; an engine of"},
 		"A10-old-vLLM":    {rentedMachine{"1 A10", "14GiB", "0.35.0", "0s"}, "ok ok skip ok warn", oneGPU, "so a swap stops its engine"},
 		"A10-advised-RAM": {rentedMachine{"1 A10", "20GiB", "0.36.0", "0s"}, "ok ok skip ok ok", oneGPU, "a switch takes"},
+		"DGX-Spark":       {rentedMachine{"1 GB10", "110GiB", "0.36.0", "0s"}, "ok ok skip skip warn", "3 of 5 steps ran", "so a swap stops the engine"},
 		"L40S":            {rentedMachine{"1 L40S", "60GiB", "0.36.0", "0s"}, "ok ok skip ok ok", oneGPU, "a switch takes"},
 		"2xRTX-4090":      {rentedMachine{"2 RTX-4090", "60GiB", "0.36.0", "0s"}, "ok ok ok ok ok", all, "a switch takes"},
 		"8xH100":          {rentedMachine{"8 H100-80GB", "950GiB", "0.36.0", "0s"}, "ok ok ok ok ok", all, "a switch takes"},
@@ -179,7 +180,7 @@ func TestDoctorLeavesAModelAloneBetweenRequests(t *testing.T) {
 	hosttest.Long(t)
 	t.Parallel()
 	s := rentedMachine{"1 A10", "14GiB", "0.36.0", "0s"}.serve(t)
-	for _, line := range readmeCommands(t, "Serve models") {
+	for _, line := range commandsOf(t, "README.md", "Serve models") {
 		s.typeCommand(line).OK(t)
 	}
 	report := make(chan string, 1)
