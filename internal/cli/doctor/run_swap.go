@@ -207,22 +207,23 @@ func (t *modelTest) awaitPauseCheck(ctx context.Context) (string, error) {
 		case err != nil:
 			return "", err
 		case m.PauseCheck == apitype.PauseFailed:
-			return "", errors.New("a pause in mid-answer has failed its check, so swaps wait for running requests" + whyPauseFailed(m))
+			return "", errors.New("a pause in mid-answer has failed its check, so swaps wait for running requests" + causeOfPauseCheck(m, "without the host cache: "))
 		case m.PauseCheck == apitype.PausePassed:
 			return "answers go on rightly after a pause in mid-answer", nil
 		case m.PauseCheck == "":
 			return "it is never paused in mid-answer, which needs text generation, and vLLM 0.32 or SGLang 1.0", nil
 		case m.PauseCheck == apitype.PauseUnchecked || time.Now().After(deadline):
-			return "the check of a pause in mid-answer could not tell (gpupool models show says why)", nil
+			return "the check of a pause in mid-answer could not tell" + causeOfPauseCheck(m, "used unchecked, because "), nil
 		}
 	}
 }
 
-// whyPauseFailed returns the cause that models show gives, as an addition to a message.
-func whyPauseFailed(m apitype.Model) string {
+// causeOfPauseCheck returns what models show says after an opening, as an addition to a message. Only the cause of a
+// failure may quote the engine.
+func causeOfPauseCheck(m apitype.Model, opening string) string {
 	if m.Fit != nil {
-		if _, cause, found := strings.Cut(m.Fit.Summary, "without the host cache: "); found {
-			cause, _, _ = strings.Cut(cause, ". ")
+		if _, cause, found := strings.Cut(m.Fit.Summary, opening); found {
+			cause, _, _ = strings.Cut(firstLine(cause), ". ")
 			return ": " + strings.TrimSuffix(cause, ".")
 		}
 	}

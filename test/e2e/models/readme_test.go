@@ -127,7 +127,6 @@ func TestREADMEGivesACompleteReport(t *testing.T) {
 		"A10-fast-start":  {rentedMachine{"1 A10", "14GiB", "0.36.0", "0s"}, "ok ok skip ok warn", oneGPU, "GiB more would do; an engine of"},
 		"A10-old-vLLM":    {rentedMachine{"1 A10", "14GiB", "0.35.0", "0s"}, "ok ok skip ok warn", oneGPU, "so a swap stops its engine"},
 		"A10-advised-RAM": {rentedMachine{"1 A10", "20GiB", "0.36.0", "0s"}, "ok ok skip ok ok", oneGPU, "a switch takes"},
-		"DGX-Spark":       {rentedMachine{"1 GB10", "110GiB", "0.36.0", "0s"}, "ok ok skip skip warn", "3 of 5 steps ran", "so a swap stops the engine"},
 		"L40S":            {rentedMachine{"1 L40S", "60GiB", "0.36.0", "0s"}, "ok ok skip ok ok", oneGPU, "a switch takes"},
 		"2xRTX-4090":      {rentedMachine{"2 RTX-4090", "60GiB", "0.36.0", "0s"}, "ok ok ok ok ok", all, "a switch takes"},
 		"8xH100":          {rentedMachine{"8 H100-80GB", "950GiB", "0.36.0", "0s"}, "ok ok ok ok ok", all, "a switch takes"},

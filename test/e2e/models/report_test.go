@@ -17,6 +17,7 @@ import (
 	"github.com/gpupool/gpupool/internal/models/hub/hubtest"
 	"github.com/gpupool/gpupool/internal/models/modelfile/modelfiletest"
 	"github.com/gpupool/gpupool/internal/server/datadir"
+	"github.com/gpupool/gpupool/internal/site/hostmem"
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 	"github.com/gpupool/gpupool/internal/site/proc"
 	"github.com/gpupool/gpupool/internal/site/unittest"
@@ -131,4 +132,21 @@ func TestMakeReport(t *testing.T) {
 		unittest.Contains(t, "the output", harness.Run(m.command()).Stdout, "$ gpupool doctor --run --report gpupool-report.txt --data ")
 		m.wantInFile("setup-check not tested: a gpupool server is running")
 	})
+}
+
+// The mock of a GB10 has the real machine's free RAM as its memory.
+func TestDoctorOnUnifiedMemory(t *testing.T) {
+	hosttest.Long(t)
+	t.Parallel()
+	if freeMiB, _, _ := hostmem.Available(os.DirFS("/"), os.Getpid()); freeMiB < 8<<10 {
+		hosttest.SkipOptional(t, "less than 8 GiB of RAM are free")
+	}
+	s := newBareMachine(t, "", "gpu 1 GB10", "").serve()
+	tiny := modelfiletest.Qwen7B()
+	tiny.Layers, tiny.Vocabulary = 1, 1024
+	s.addModel("chat", tiny)
+	printed := s.run("doctor", "--run").Stdout
+	if !regexp.MustCompile(`warn +run-model +the model answers.*whose start took`).MatchString(printed) {
+		t.Errorf("want the time of a start in\n%s", printed)
+	}
 }
