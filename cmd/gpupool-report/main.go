@@ -40,7 +40,7 @@ func detach(args []string) int {
 	if err != nil {
 		return complain(err)
 	}
-	cmd := exec.CommandContext(ctx, self, append([]string{detachedFlag}, args...)...)
+	cmd := exec.CommandContext(ctx, self, append([]string{detachedFlag}, args...)...) //nolint:gosec // It is this program.
 	cmd.Stdout, cmd.Stderr = os.Stdout, os.Stderr
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	input, err := cmd.StdinPipe()

@@ -7,7 +7,6 @@ import (
 	"io"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"sync/atomic"
 	"syscall"
@@ -210,14 +209,6 @@ func (r *run) printSummary() {
 	fmt.Fprintf(r.out, "\nDownloads and logs are in %s, which you can delete. Nothing was sent anywhere.\n", r.dir)
 	fmt.Fprintf(r.out, "The report is %s\nIt has no host names, user names or paths. Please attach it to an issue, also if all went well:\n  %s\n",
 		r.file, issueForm)
-}
-
-// resultOf returns a step's result so far, or the zero value.
-func (r *run) resultOf(name string) doctor.Result {
-	if i := slices.IndexFunc(r.report.Results, func(x doctor.Result) bool { return x.Check == name }); i >= 0 {
-		return r.report.Results[i]
-	}
-	return doctor.Result{}
 }
 
 // said is a result whose text names no user, host or path.

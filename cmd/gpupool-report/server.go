@@ -110,7 +110,7 @@ func (r *run) addModel(ctx context.Context, name string) error {
 		args = append(args, "--env", entry)
 	}
 	args = append(args, "--", "--max-model-len", strconv.Itoa(contextTokens))
-	cmd := exec.CommandContext(ctx, r.gpupool, args...)
+	cmd := exec.CommandContext(ctx, r.gpupool, args...) //nolint:gosec // The caller has named the binary.
 	cmd.Env = slices.Concat(os.Environ(), r.server.Env,
 		[]string{"GPUPOOL_SERVER=" + r.server.socket, "GPUPOOL_TOKEN=" + r.server.token, "PATH=" + filepath.Dir(r.vllm) + ":" + os.Getenv("PATH")})
 	if out, err := cmd.CombinedOutput(); err != nil {

@@ -33,9 +33,9 @@ type installation struct {
 // findVLLM looks in PATH, in the virtualenv that the README creates, and in that of an earlier run.
 func findVLLM(ctx context.Context, ownVenv string) installation {
 	inPath, _ := exec.LookPath("vllm")
-	programs := []string{inPath, filepath.Join(os.Getenv("HOME"), "vllm/bin/vllm")}
+	programs := []string{inPath, filepath.Join(os.Getenv("HOME"), "vllm", "bin", "vllm")}
 	if _, err := os.Stat(filepath.Join(ownVenv, readyFile)); err == nil {
-		programs = append(programs, filepath.Join(ownVenv, "bin/vllm"))
+		programs = append(programs, filepath.Join(ownVenv, "bin", "vllm"))
 	}
 	for _, program := range programs {
 		target, err := filepath.EvalSymlinks(program)
@@ -45,7 +45,7 @@ func findVLLM(ctx context.Context, ownVenv string) installation {
 		prefix := filepath.Dir(filepath.Dir(target))
 		version := packageVersion(prefix, "vllm")
 		if version == "" { // A wrapper must be asked, which takes seconds.
-			out, _ := exec.CommandContext(ctx, program, "--version").Output() // A broken one counts as absent.
+			out, _ := exec.CommandContext(ctx, program, "--version").Output() //nolint:gosec // It is the caller's own. A broken one counts as absent.
 			lines := strings.Split(strings.TrimSpace(string(out)), "\n")
 			version = lines[len(lines)-1]
 		}
@@ -58,7 +58,7 @@ func findVLLM(ctx context.Context, ownVenv string) installation {
 
 // packageVersion reads a version from the name of a package's metadata, or returns "".
 func packageVersion(prefix, name string) string {
-	found, _ := filepath.Glob(filepath.Join(prefix, "lib*/python3.*/*-packages", name+"-*.dist-info")) // A malformed pattern finds nothing.
+	found, _ := filepath.Glob(filepath.Join(prefix, "lib*", "python3.*", "*-packages", name+"-*.dist-info")) // A malformed pattern finds nothing.
 	if len(found) == 0 {
 		return ""
 	}
@@ -112,7 +112,7 @@ func (r *run) install(ctx context.Context) doctor.Result {
 	if r.vllm != "" {
 		return said(doctor.OK, "vLLM %s is installed already", testedVLLM)
 	}
-	began, python := time.Now(), filepath.Join(r.venv(), "bin/python")
+	began, python := time.Now(), filepath.Join(r.venv(), "bin", "python")
 	r.say("  pip's output is in %s", r.logFile("install"))
 	pip := []string{python, "-m", "pip"}
 	if r.runInstaller(ctx, r.python, "-m", "venv", "--clear", r.venv()) != nil { // Debian's Python may lack ensurepip, as in notebooks.
@@ -130,7 +130,7 @@ func (r *run) install(ctx context.Context) doctor.Result {
 		result.Fix = []string{"less " + r.logFile("install")}
 		return result
 	}
-	r.vllm = filepath.Join(r.venv(), "bin/vllm")
+	r.vllm = filepath.Join(r.venv(), "bin", "vllm")
 	return said(doctor.OK, "vLLM %s was installed in %.0f s", testedVLLM, time.Since(began).Seconds())
 }
 

@@ -37,11 +37,12 @@ func commandsOf(t *testing.T, page, wanted string) (commands []string) {
 	section, isCode := "", false
 	for line := range strings.SplitSeq(string(text), "\n") {
 		command := strings.TrimPrefix(line, "sudo ")
-		if strings.HasPrefix(line, "##") {
+		switch {
+		case strings.HasPrefix(line, "##"):
 			section = strings.TrimLeft(line, "# ")
-		} else if strings.HasPrefix(line, "```") {
+		case strings.HasPrefix(line, "```"):
 			isCode = line == "```sh"
-		} else if isCode && section == wanted && strings.HasPrefix(command, "gpupool ") {
+		case isCode && section == wanted && strings.HasPrefix(command, "gpupool "):
 			commands = append(commands, command)
 		}
 	}
