@@ -29,19 +29,20 @@ type rentedMachine struct {
 	start     string // how long an engine takes to start; it rests on disk by itself only if a reload is faster
 }
 
-// readmeCommands returns the gpupool commands of some sections of the README. The others install things, and are
-// followed by scripts/readme.sh.
-func readmeCommands(t *testing.T, sections ...string) (commands []string) {
-	text, err := os.ReadFile(filepath.Join(hosttest.RepoRoot(t), "README.md"))
+// commandsOf returns the gpupool commands of a section of a page. The README's others install things, and are followed by
+// scripts/readme.sh.
+func commandsOf(t *testing.T, page, wanted string) (commands []string) {
+	text, err := os.ReadFile(filepath.Join(hosttest.RepoRoot(t), page))
 	harness.Must(t, err)
 	section, isCode := "", false
 	for line := range strings.SplitSeq(string(text), "\n") {
 		command := strings.TrimPrefix(line, "sudo ")
-		if title, ok := strings.CutPrefix(line, "## "); ok {
-			section = title
-		} else if strings.HasPrefix(line, "```") {
+		switch {
+		case strings.HasPrefix(line, "##"):
+			section = strings.TrimLeft(line, "# ")
+		case strings.HasPrefix(line, "```"):
 			isCode = line == "```sh"
-		} else if isCode && slices.Contains(sections, section) && strings.HasPrefix(command, "gpupool ") {
+		case isCode && section == wanted && strings.HasPrefix(command, "gpupool "):
 			commands = append(commands, command)
 		}
 	}
@@ -89,7 +90,7 @@ func (s *modelServer) typeCommand(line string) harness.Result {
 
 // followREADME returns what doctor printed, and the file that it wrote. It leaves out the commands that begin with except.
 func (s *modelServer) followREADME(except ...string) (printed, file string) {
-	for _, line := range readmeCommands(s.t, "Serve models", "Report from your GPU") {
+	for _, line := range slices.Concat(commandsOf(s.t, "README.md", "Serve models"), commandsOf(s.t, "docs/nvidia.md", "On an installed server")) {
 		if slices.ContainsFunc(except, func(prefix string) bool { return strings.HasPrefix(line, prefix) }) {
 			continue
 		}
@@ -179,7 +180,7 @@ func TestDoctorLeavesAModelAloneBetweenRequests(t *testing.T) {
 	hosttest.Long(t)
 	t.Parallel()
 	s := rentedMachine{"1 A10", "14GiB", "0.36.0", "0s"}.serve(t)
-	for _, line := range readmeCommands(t, "Serve models") {
+	for _, line := range commandsOf(t, "README.md", "Serve models") {
 		s.typeCommand(line).OK(t)
 	}
 	report := make(chan string, 1)
