@@ -252,11 +252,22 @@ func (s *victimSelector) asVictim(e *engine, waiting waitingModel, p *wakeup) (v
 	}
 	if v.mustDrain {
 		v.availableAt, v.awaitsEvent = max(v.timeSliceEndsAt, s.now).Add(typicalRequestTime), true
+		if slices.ContainsFunc(e.occupants(), (*engine).sleepsToDisk) { // Sparing a neighbour its reload is not worth any wait.
+			v.reluctance += max(e.longestRunning(s.now)-typicalRequestTime, 0)
+		}
 		return v, true
 	}
 	v.schedulePause(s.now, waiting, switchTime, v.evictionTime+p.duration)
 	v.delayCost -= min(e.deadline().Sub(s.now), maxSliceSeconds*time.Second) // Streams that are ahead of their deadlines suffer less.
 	return v, true
+}
+
+// longestRunning is how long the engine has had its oldest request. A long answer tends to go on for as long again.
+func (e *engine) longestRunning(now work.Time) (longest time.Duration) {
+	for _, r := range e.requests {
+		longest = max(longest, now.Sub(r.dispatchedAt))
+	}
+	return longest
 }
 
 // startingEngineAsVictim is asVictim for an engine that is starting. The start is suspended where the worker

@@ -1,6 +1,7 @@
 package schedule
 
 import (
+	"fmt"
 	"testing"
 	"time"
 
@@ -23,6 +24,16 @@ func TestEvictionCostFollowsWhereTheWeightsGo(t *testing.T) {
 	e.deniedCopy = true
 	if v := asVictim(); v.evictionTime != cost.DiscardTime || v.reluctance == 0 || !v.mustDrain {
 		t.Errorf("got %+v, want a quick discard that other victims precede", v)
+	}
+}
+
+func TestLongAnswerIsNotAwaitedBesideAnIdleEngine(t *testing.T) {
+	for _, think := range []string{"think sleeps disk", "think"} {
+		w := playing(t, "chat sleeps disk; "+think+"; code sleeps disk", "worker 1 ram=16 awake=chat; ask think 1 then=15s; over 1")
+		for id := 2; id < 60; id++ {
+			w.play(t, fmt.Sprintf("ask chat %d then=1s; over %[1]d then=1s", id))
+		}
+		unittest.Contains(t, think, w.play(t, "ask think 100 then=2s; ask code 101 then=40s"), "discard chat")
 	}
 }
 
