@@ -44,6 +44,15 @@ func TestSleepBooksItsCopyAndADiscardFreesIt(t *testing.T) {
 	unittest.Equal(t, "booked without a measurement", e.host.MiB(), e.startHostMiB())
 }
 
+func TestCopyIsCountedOnceWhileItIsMade(t *testing.T) {
+	w := playing(t, "a sleeps disk ram=16", "worker 1 ram=24 awake=a")
+	w.step(event.SleepModel{Model: "a"})
+	w.s.allotCopies(w.now, w.s.sortedModels)
+	e := w.s.engine(1, "a")
+	unittest.Equal(t, "phase", e.Phase(), phase.FallingAsleep)
+	unittest.Equal(t, "denied", e.deniedCopy, false)
+}
+
 func TestSmallCopyTakesWhatALargeOneCannotUse(t *testing.T) {
 	w := playing(t, "large sleeps disk ram=60; small sleeps disk start=1m", "worker 1 ram=40 awake=large; ask large 1 2 3; over 1 2 3; ask small 4 then=90s; over 4")
 	unittest.Equal(t, "denied", []bool{w.s.engine(1, "large").deniedCopy, w.s.engine(1, "small").deniedCopy}, []bool{true, false})
