@@ -68,3 +68,30 @@ func TestFastLoaderSaysNothingOfTheDefaultOne(t *testing.T) {
 	unittest.Equal(t, "its own reloads are faster", fast.diskWakeTime() < guess, true)
 	unittest.Equal(t, "the other's", plain.diskWakeTime(), guess)
 }
+
+func TestEngineThatNeedNotSleepComesLastOnceAllHaveStarted(t *testing.T) {
+	const three = "hot sleeps disk gpu=60 ram=24; b sleeps disk gpu=60 ram=24; c sleeps disk gpu=60 ram=24"
+	for models, want := range map[string]bool{three: true, three + "; cold": false} {
+		w := playing(t, models, "worker 1 host=x ram=48 awake=hot; worker 2 host=x ram=48 awake=b asleep=c; keep-warm; ask hot 1 2 3 4 5 6 7 8 9")
+		w.s.allotCopies(w.now, w.s.sortedModels)
+		unittest.Equal(t, models+": hot is denied", w.s.engine(1, "hot").deniedCopy, want)
+		unittest.Equal(t, models+": b is denied", w.s.engine(2, "b").deniedCopy, !want)
+	}
+}
+
+func TestPinNeedsNoCopyAndNeverSleepsToFreeOne(t *testing.T) {
+	const others = "; b sleeps disk gpu=50 ram=24; c sleeps disk gpu=50 ram=24"
+	const busyPin = "; keep-warm; ask pin 1 2 3 4 5 6 7 8 9; over 1 2 3 4 5 6 7 8 9"
+
+	w := playing(t, "pin sleeps disk pinned gpu=20 ram=24"+others, "worker 1 ram=56 awake=pin,b asleep=c"+busyPin)
+	w.s.allotCopies(w.now, w.s.sortedModels)
+	unittest.Equal(t, "the pin is denied", w.s.engine(1, "pin").deniedCopy, true)
+	unittest.Equal(t, "b is denied", w.s.engine(1, "b").deniedCopy, false)
+
+	w = playing(t, "pin sleeps disk pinned gpu=20 ram=24"+others, "worker 1 host=x ram=56 awake=pin; worker 2 host=x ram=56 awake=b asleep=c"+busyPin)
+	pin := w.s.engine(1, "pin")
+	pin.hasCopy = true // It slept before it was pinned.
+	w.s.allotCopies(w.now, w.s.sortedModels)
+	w.s.freeUnusedCopies()
+	unittest.Equal(t, "the pin's phase", pin.Phase(), phase.Serving)
+}
