@@ -101,7 +101,7 @@ func allRows() []row {
 		server("conversations", 6, 0, even(stock).with((*Traffic).Conversations)),
 		server("slow-even", 7, 0, even(slowOnce)),
 		server("stock-slow-even", 9, 0, even(slow)),
-		limited("8s", 13, ClusterConfig{HostMiB: stock.HostMiB, Switch: 8 * time.Second}),
+		limited("8s", 11, ClusterConfig{HostMiB: stock.HostMiB, Switch: 8 * time.Second}),
 		limited("480", 9, ClusterConfig{HostMiB: 480 << 10}),
 		limited("240", 10, ClusterConfig{HostMiB: 240 << 10}),
 		server("slow-market", 5, 0, market(40, slow)),
