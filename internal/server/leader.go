@@ -76,6 +76,7 @@ func (s *Server) modelGateway(l *loop.Loop) *serving.Serving {
 		Remote:        s.site.Adopter != nil, // Only Kubernetes has an Adopter, and its workers run on other machines.
 		HostMiB:       hostMiB,
 		NoPrewarm:     !c.PrewarmModels,
+		NoRearrange:   !c.RearrangeModels,
 		FixedNodes:    c.Kubernetes.MaxAutoscaleGPUs == 0,
 		Loop:          l,
 		Programs:      s.site,

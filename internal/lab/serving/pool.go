@@ -68,7 +68,7 @@ func newPool(t *Traffic, gpus int, c ClusterConfig, o Objectives) *pool {
 }
 
 func (p *pool) startController(c ClusterConfig) {
-	p.control = control.New(schedule.New(schedule.Config{Autoscaled: c.Autoscaled}), p)
+	p.control = control.New(schedule.New(schedule.Config{Autoscaled: c.Autoscaled, NoRearrange: c.NoRearrange}), p)
 	p.control.Autoscaled = c.Autoscaled
 	p.control.Sharing = sharing{p.reader, p}
 }

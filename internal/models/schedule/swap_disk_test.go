@@ -80,18 +80,20 @@ func TestEngineThatNeedNotSleepComesLastOnceAllHaveStarted(t *testing.T) {
 }
 
 func TestPinNeedsNoCopyAndNeverSleepsToFreeOne(t *testing.T) {
-	const others = "; b sleeps disk gpu=50 ram=24; c sleeps disk gpu=50 ram=24"
-	const busyPin = "; keep-warm; ask pin 1 2 3 4 5 6 7 8 9; over 1 2 3 4 5 6 7 8 9"
-
-	w := playing(t, "pin sleeps disk pinned gpu=20 ram=24"+others, "worker 1 ram=56 awake=pin,b asleep=c"+busyPin)
-	w.s.allotCopies(w.now, w.s.sortedModels)
-	unittest.Equal(t, "the pin is denied", w.s.engine(1, "pin").deniedCopy, true)
-	unittest.Equal(t, "b is denied", w.s.engine(1, "b").deniedCopy, false)
-
-	w = playing(t, "pin sleeps disk pinned gpu=20 ram=24"+others, "worker 1 host=x ram=56 awake=pin; worker 2 host=x ram=56 awake=b asleep=c"+busyPin)
+	const models = "pin sleeps disk pinned gpu=20 ram=24 start=30s; b sleeps disk gpu=50 ram=24 start=30s; c sleeps disk gpu=50 ram=24 start=30s"
+	const script = "worker 1 ram=56; keep-warm; wait for=1m; ask b 1 then=1m; over 1; ask c 2 then=1m; over 2; ask pin 3 4 5 6 7; over 3 4 5 6 7"
+	w := playing(t, models, script)
 	pin := w.s.engine(1, "pin")
-	pin.hasCopy = true // It slept before it was pinned.
+	w.s.allotCopies(w.now, w.s.sortedModels)
+	unittest.Equal(t, "who is denied a copy", []bool{pin.deniedCopy, w.s.engine(1, "b").deniedCopy, w.s.engine(1, "c").deniedCopy}, []bool{true, false, false})
+
+	// A model may have slept before it was pinned.
+	w = playing(t, strings.ReplaceAll(models, "gpu=50", "gpu=20"), script)
+	pin = w.s.engine(1, "pin")
+	pin.hasCopy = true
+	pin.book(pin.gpu.MiB(), 60<<10)
 	w.s.allotCopies(w.now, w.s.sortedModels)
 	w.s.freeUnusedCopies()
-	unittest.Equal(t, "the pin's phase", pin.Phase(), phase.Serving)
+	unittest.Equal(t, "the pin is denied its copy", pin.deniedCopy, true)
+	unittest.Equal(t, "its phase", pin.Phase(), phase.Serving)
 }

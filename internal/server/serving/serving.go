@@ -42,6 +42,7 @@ type Options struct {
 	Remote        bool                // workers run on other machines, so this server cannot read their files
 	HostMiB       int64               // see endpoint.Options
 	NoPrewarm     bool                // only requests start engines
+	NoRearrange   bool                // engines never move for short RAM or slow swaps
 	FixedNodes    bool                // no autoscaler adds or removes nodes
 	Machine       Machine
 	Limits        *openai.Limits
@@ -101,7 +102,7 @@ func New(o Options) *Serving {
 	s.endpoint = endpoint.New(endpoint.Options{
 		Pool:            s.pool,
 		Programs:        o.Programs,
-		Scheduler:       schedule.New(schedule.Config{NoPrewarm: o.NoPrewarm, Autoscaled: autoscaled}),
+		Scheduler:       schedule.New(schedule.Config{NoPrewarm: o.NoPrewarm, NoRearrange: o.NoRearrange, Autoscaled: autoscaled}),
 		Log:             o.Log,
 		HostMiBOverride: o.HostMiB,
 		OnDownloaded:    s.onDownloaded,
