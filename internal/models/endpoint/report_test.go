@@ -126,3 +126,19 @@ func TestOldWorkerIsNamedIfANewOneWouldRecover(t *testing.T) {
 	l.report.RecoversStarts = true
 	unittest.Equal(t, "a new worker", l.explainFailure(status), status.Failure)
 }
+
+func TestWaitForAnEngineHasItsTrueReason(t *testing.T) {
+	for want, status := range map[string]protocol.Status{
+		"listen on $PORT":              {State: phase.Cold},
+		"its engine to wake":           {State: phase.Asleep},
+		"reload its weights from disk": {State: phase.Asleep, OnDisk: true},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			f := newFixture(t, testModel("m"))
+			f.request("m")
+			status.ReplicaName, status.ChangingTo = "m", phase.Awake
+			f.report(status)
+			unittest.Contains(t, "reason", f.status("m").Reason, want)
+		})
+	}
+}

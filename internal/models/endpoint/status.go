@@ -86,13 +86,30 @@ func (e *Endpoint) withState(m *Model, s apitype.Model) apitype.Model {
 	case e.Scheduler.BusyPinReason(m.engineName()) != "":
 		s.Reason = e.Scheduler.BusyPinReason(m.engineName())
 	case starting:
-		s.Reason = "waiting for its engine to listen on $PORT and pass its health check"
+		s.Reason = e.whyNotAwakeYet(m)
 	case e.hasWorker(class):
 		s.Reason = e.withOtherPrograms("waiting for GPU memory", class)
 	default:
 		s.Reason = e.control.Shortage(class).Reason.Msg
 	}
 	return s
+}
+
+// whyNotAwakeYet says what a model waits for while an engine is on its way to being awake. Of several, it names the quickest.
+func (e *Endpoint) whyNotAwakeYet(m *Model) string {
+	why := "waiting for its engine to listen on $PORT and pass its health check"
+	for _, worker := range e.workers { // map order is irrelevant: the quickest way wins
+		for _, replica := range worker.report.Engines {
+			if event.ModelOf(replica.ReplicaName) != m.engineName() || replica.Phase() != phase.Waking {
+				continue
+			}
+			if !replica.OnDisk {
+				return "waiting for its engine to wake"
+			}
+			why = "waiting for its engine to reload its weights from disk"
+		}
+	}
+	return why
 }
 
 // replicas lists a model's engines by task. For an adapter, they are the engines that have it loaded.
