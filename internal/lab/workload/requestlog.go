@@ -95,6 +95,9 @@ func readRequests(path string, r io.Reader, rng *rand.Rand) (*RequestLog, error)
 			notes["%d rows were left out: "+why]++
 			return
 		}
+		if note := t.missingLengthNote(r); note != "" && !generateTokens {
+			notes[note]++
+		}
 		var lacksUnit bool
 		if r.At, lacksUnit = t.requestTime(unit); lacksUnit {
 			notes[unitNote]++
@@ -142,6 +145,19 @@ func (t *table) whyNoDemand(name string, r LLMRequest, seen map[string]bool) str
 	case !strings.HasPrefix(address, "http://") && // A local engine may speak a provider's API.
 		(IsRemote(address) || IsRemote(t.Text("custom_llm_provider")+"/") || model != name && IsRemote(model)):
 		return "remote providers answered them."
+	}
+	return ""
+}
+
+// missingLengthNote returns a note, with a verb for the number of rows, if the current row has only one of its two lengths.
+// Normalize deals with a row that has neither.
+func (t *table) missingLengthNote(r LLMRequest) string {
+	switch {
+	case r.Prompt > 0 && t.Missing("completion_tokens"):
+		return "%d rows lack the length of their answer (completion_tokens), and count as empty answers. " +
+			"Unless they are embeddings or rerankings, the plan is too low."
+	case r.Output > 0 && t.Missing("prompt_tokens"):
+		return "%d rows lack the length of their prompt (prompt_tokens), and count as empty prompts. So the plan is too low."
 	}
 	return ""
 }

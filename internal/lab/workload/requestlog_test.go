@@ -78,6 +78,22 @@ func TestLogsAsPeopleSaveThem(t *testing.T) {
 	}
 }
 
+func TestRowsWithoutALengthAreCounted(t *testing.T) {
+	const head = "time (s),model,prompt_tokens,completion_tokens\n"
+	for text, want := range map[string]string{
+		head + "1,a,5,\n2,a,5,NULL\n3,a,5,0\n4,a,5,5\n": "2 rows lack the length of their answer",
+		head + "1,a,,5\n2,a,5,5\n":                      "1 rows lack the length of their prompt",
+		`{"time":1,"model":"a","prompt_tokens":5,"completion_tokens":5}{"time":2,"model":"a","prompt_tokens":5}`: "1 rows lack the length of their answer",
+	} {
+		if got := describeLog(text); !strings.Contains(got, want) || !strings.Contains(got, "the plan is too low") {
+			t.Errorf("%q: got %s, want %s", text, got, want)
+		}
+	}
+	if got := describeLog("status," + head + "ok,1,a,5,0\nfailure,2,a,5,\n"); strings.Contains(got, "lack") {
+		t.Errorf("an answer of 0 tokens, or a refusal, lacks no length: got %s", got)
+	}
+}
+
 type endless struct{}
 
 func (endless) Read(p []byte) (int, error) { return copy(p, strings.Repeat("x", len(p))), nil }
