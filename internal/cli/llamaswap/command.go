@@ -25,6 +25,10 @@ var (
 	commentLine      = lazyregexp.New(`(?m)^[ \t]*#.*\n?`)
 	lineContinuation = lazyregexp.New(`(?m)\\[ \t]*$`)
 	windowsProgram   = lazyregexp.New(`^\s*"?[A-Za-z]:\\`)
+
+	// quotedOrEscaped matches the parts of a command in which a # is meant literally.
+	quotedOrEscaped = lazyregexp.New(`(?s)"(\\.|[^"\\])*"|'[^']*'|\\.`)
+	trailingComment = lazyregexp.New(`\s#`)
 )
 
 // readCommand splits a command with llama-swap's rules and its lexer. No shell is involved.
@@ -43,6 +47,10 @@ func (s section) readCommand(n *input.Node, key string) ([]string, error) {
 	text = lineContinuation().ReplaceAllString(commentLine().ReplaceAllString(text, ""), " ")
 	if strings.Contains(text, "\u00a0") {
 		s.note(key, "has a no-break space (U+00A0), which does not separate arguments: replace it with a space")
+	}
+	if trailingComment().MatchString(quotedOrEscaped().ReplaceAllString(text, "x")) {
+		s.note(key, "has a # among its arguments. As in llama-swap, that begins no comment, so the program gets it and "+
+			"the words after it: remove the remark, or move it above %s", key)
 	}
 	if windowsProgram().MatchString(text) {
 		return nil, n.Errorf("%s: this is a Windows command: change its paths to those on the gpupool server", key)

@@ -128,6 +128,22 @@ func TestCommands(t *testing.T) {
 	}
 }
 
+func TestRemarkAmongArgumentsIsNoted(t *testing.T) {
+	for command, want := range map[string]bool{
+		`x ${PORT} -ngl 99 # all layers`:       true,
+		`x ${PORT} #don't\n -c 8 # isn't used`: true,
+		`x ${PORT} ${remark}`:                  true,
+		`# above\nx ${PORT}\n  # between\n -v`: false,
+		`x ${PORT} --prompt 'a # b' c#d \\#e`:  false,
+		`sh -c \"x ${PORT} # for the shell\"`:  false,
+	} {
+		m, notes := parseModel(t, `macros: {remark: "-v # loud"}, cmd: "`+command+`"`)
+		if got := strings.Contains(notes, "begins no comment"); m.Err != nil || got != want {
+			t.Errorf("%s: error %v, notes:\n%s", command, m.Err, notes)
+		}
+	}
+}
+
 func TestMacrosKeepTheirType(t *testing.T) {
 	m, _ := parseModel(t, `cmd: "x ${PORT}", macros: {n: 2, s: "2", via: "${n}"}, ttl: "${via}",
     filters: {setParams: {a: "${via}", b: "${s}", c: "${n}0", d: "${env.TEMP}", e: null, model: other}, setParamsByID: {plain: null}}`)
