@@ -61,6 +61,10 @@ type Kind struct {
 	// whose default is too low.
 	SlotsEnv func(n int) []string
 
+	// embeddingEnv returns the variables that make the engine embed, unless its options do. It is set for kinds that do not
+	// find that out from the model's files.
+	embeddingEnv func(f flags, env []string, files modelfile.Info) []string
+
 	// Configure finishes the setup of a ready engine, before it gets requests.
 	Configure func(ctx context.Context, c *Client, started Command) error
 

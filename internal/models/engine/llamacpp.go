@@ -39,6 +39,7 @@ func llamaCPP() Kind {
 		SlotsEnv: func(n int) []string { // 256 is LLAMA_MAX_SEQ.
 			return []string{"LLAMA_ARG_N_PARALLEL=" + strconv.Itoa(min(n, 256)), "LLAMA_ARG_KV_UNIFIED=1"}
 		},
+		embeddingEnv: llamaEmbeddingEnv,
 		Configure: func(ctx context.Context, c *Client, started Command) error {
 			if started.setup.LoRA.IsZero() {
 				return nil
@@ -89,6 +90,24 @@ func composeLlamaCPP(c *Command, r Recipe) {
 		c.addGuess("--mmproj", r.Files.Projector)
 	}
 }
+
+// llamaEmbeddingEnv puts llama-server into its embedding mode. /v1/embeddings also needs a pooling type, which a GGUF that
+// does not declare itself an embedder lacks. Such a model is a decoder, in which only the last token has seen the whole input.
+func llamaEmbeddingEnv(f flags, env []string, files modelfile.Info) []string {
+	isSet := func(name string) bool { return program.Getenv(env, "LLAMA_ARG_"+name) != "" }
+	isPreset := slices.ContainsFunc(f.options, func(x flag) bool { return strings.HasPrefix(x.name, "--embd-") && len(x.values) == 0 })
+	if f.has("--embedding|s", "--rerank|ing") || isPreset || isSet("EMBEDDINGS") || isSet("RERANKING") {
+		return nil
+	}
+	added := []string{"LLAMA_ARG_EMBEDDINGS=1"}
+	if files.Path != "" && files.Task == modelfile.Generate && !f.has("--pooling") && !isSet("POOLING") {
+		added = append(added, LastTokenPooling)
+	}
+	return added
+}
+
+// LastTokenPooling is the entry of EmbeddingEnv that is a guess.
+const LastTokenPooling = "LLAMA_ARG_POOLING=last"
 
 // prepareLlamaCPP adds the API key, port, memory limits and LoRA adapters to a command.
 // It prefers environment variables to flags: they pass through a shell, old versions ignore unknown ones,

@@ -58,6 +58,16 @@ func (k Kind) GuessModelKind(command, env []string, files modelfile.Info) string
 	return ""
 }
 
+// EmbeddingEnv returns the variables that a command lacks to serve embeddings. files may be zero. A script gets none,
+// because it may have chosen a mode.
+func (k Kind) EmbeddingEnv(command, env []string, files modelfile.Info) []string {
+	args, env := k.Unwrap(command, env)
+	if k.embeddingEnv == nil || IsScript(args) || findProgram(args, k.isProgram) < 0 {
+		return nil
+	}
+	return k.embeddingEnv(parseFlags(args, k.isProgram), env, files)
+}
+
 // ContextTokens returns the context length that an engine lists, or 0.
 func (c *Client) ContextTokens(ctx context.Context) int {
 	var list struct {

@@ -104,6 +104,7 @@ func (rs *resolver) resolve(def catalog.Model, base *resolvedModel) (resolved *r
 	})
 
 	rs.resolveFiles(resolved, given)
+	resolved.applyKind()
 	resolved.BOS = resolved.files.BOS
 	resolved.ContextLength = cmp.Or(def.ContextLength, resolved.contextTokens())
 	return resolved, nil
@@ -231,9 +232,7 @@ func (rs *resolver) sizeForPool(rm resolvedModel, base *resolvedModel, lora engi
 	// Models with adapters are excluded, because a reload would leave the old adapters on the new weights.
 	hasNoAdapters := rm.LoRA.Slots == 0 && len(rm.options.StaticAdapters) == 0
 	if rm.files.Family != "" && rm.options.EngineSharingKey != "" && hasNoAdapters && !rm.NoSleep && rm.FilesOn == nil {
-		shared := rm.Model
-		shared.Command, shared.Files = []string{rm.options.EngineSharingKey}, rm.files.Family
-		rm.Family = catalog.Digest(shared.LaunchID(), rm.Parallel, rm.Memory.DeclaredShare, rm.Memory.DeclaredLimitMiB, rm.Texts)
+		rm.Family = rm.familyWith(rm.Env, rm.Secrets)
 		rm.Weights = rm.files.Path
 	}
 	rm.describeKind()

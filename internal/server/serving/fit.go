@@ -167,7 +167,7 @@ func (s *Serving) fit(rm *resolvedModel, all []*resolvedModel) *apitype.ModelFit
 	if why := s.whyNoNode(&rm.Model); why != "" {
 		fit.Warnings = append(fit.Warnings, why)
 	}
-	fit.Warnings = append(fit.Warnings, rm.clientFlagWarnings(all)...)
+	fit.Warnings = slices.Concat(fit.Warnings, rm.clientFlagWarnings(all), rm.poolingWarnings())
 	if rm.Unprepared {
 		fit.Summary = "Its command and size follow from its files, which are prepared in the background: gpupool models load waits for that."
 		return fit
@@ -227,7 +227,7 @@ func (s *Serving) addSize(fit *apitype.ModelFit, rm *resolvedModel, all []*resol
 		fit.Summary += fmt.Sprintf(" Asleep it keeps %s there and takes %s of host memory.", gib(fit.AsleepMiB), gib(size.HostMiB))
 	}
 	rm.addColocation(fit, dev, all)
-	together := describeTogether(fit, dev, all) + describeRestarts(fit, all, s.endpoint.Ledgers())
+	together := describeTogether(fit, dev, all) + describeRestarts(fit, all, s.endpoint.Ledgers()) + rm.describeSplitFamily(all)
 	fit.Summary += together
 	fit.Brief += together
 

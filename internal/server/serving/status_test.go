@@ -1,6 +1,7 @@
 package serving
 
 import (
+	"os"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -97,6 +98,35 @@ func TestFineTunesFormAFamily(t *testing.T) {
 	whole.GPUs = "1"
 	fit := servingWith(t, a, b, whole).Fit("a")
 	unittest.Equal(t, "family, beside, not beside", [][]string{fit.Family, fit.Beside, fit.NotBeside}, [][]string{{"b"}, {"b"}, {"whole"}})
+}
+
+func TestVariableThatSplitsAFamilyIsNamed(t *testing.T) {
+	a, b, c := vllmModel(t, "a", modelfiletest.Tiny()), vllmModel(t, "b", modelfiletest.Tiny()), vllmModel(t, "c", modelfiletest.Tiny(), "--seed", "1")
+	b.Command[0], c.Command[0] = a.Command[0], a.Command[0]
+	a.Env, b.Env = []string{"SAME=1", "OTHER=private"}, []string{"SAME=1", "OTHER=2", "DO_NOT_TRACK=1"}
+	s := servingWith(t, a, b, c)
+	unittest.Contains(t, "what add says", s.Fit("b").Brief, "share warm engines with a, but their environments differ in DO_NOT_TRACK, OTHER.")
+	unittest.Equal(t, "a flag differs too, and the variables are blamed", strings.Contains(s.Fit("c").Summary, "could share"), false)
+}
+
+func TestKindEmbeddingPutsLlamaCPPIntoThatMode(t *testing.T) {
+	program := filepath.Join(t.TempDir(), "llama-server")
+	must(t, os.WriteFile(program, []byte("#!/bin/sh\n"), 0o700))
+	gguf := modelfiletest.WriteGGUF(t, filepath.Join(t.TempDir(), "m.gguf"), modelfiletest.Tiny())
+	for _, c := range []struct {
+		kind, flags, want string
+	}{
+		{"embedding", "", "LLAMA_ARG_EMBEDDINGS=1 LLAMA_ARG_POOLING=last"},
+		{"embedding", "--pooling mean", "LLAMA_ARG_EMBEDDINGS=1"},
+		{"embedding", "--embeddings", ""}, // An upgrade must not restart it.
+		{"chat", "", ""},
+		{"", "", ""},
+	} {
+		s := servingWith(t, apitype.ModelSpec{Name: "m", Kind: c.kind, Command: append([]string{program, "-m", gguf}, strings.Fields(c.flags)...)})
+		unittest.Equal(t, c.kind+" "+c.flags, strings.Join(s.described("m").Env, " "), c.want)
+		warns := strings.Contains(strings.Join(s.Fit("m").Warnings, " "), "--pooling")
+		unittest.Equal(t, "it warns of the guess", warns, strings.Contains(c.want, "POOLING"))
+	}
 }
 
 func TestWhereEnginesRun(t *testing.T) {
