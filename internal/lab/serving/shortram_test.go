@@ -20,7 +20,7 @@ import (
 
 var shortRAMSeed = flag.Uint64("short-ram-seed", 1, "the seed of the load in the tests of short RAM")
 
-// shortRAM is the forty models' even load on hosts with little RAM, with a count of what their engines do.
+// shortRAM is the forty models' even load on hosts with little RAM or slow swaps, with a count of what their engines do.
 type shortRAM struct {
 	*operator
 	hasStarted  map[string]bool // by model
@@ -32,6 +32,10 @@ type shortRAM struct {
 
 func newShortRAM(seed uint64, models, gpus int, hostGiB int64, length time.Duration) *shortRAM {
 	traffic, c, _ := evenLoad(models, length, ClusterConfig{HostMiB: hostGiB << 10})(seed)
+	return watchLayout(traffic, gpus, c)
+}
+
+func watchLayout(traffic *Traffic, gpus int, c ClusterConfig) *shortRAM {
 	s := &shortRAM{operator: newOperator(traffic, gpus, c, teamObjectives), hasStarted: map[string]bool{}, restarts: map[int]int{}}
 	s.sched = s
 	return s
@@ -44,7 +48,7 @@ func (s *shortRAM) Step(now work.Time, ev event.Event) []event.Command {
 		case c.EngineName == "":
 		case c.Phase == phase.Stopping && c.Code == "":
 			s.unexplained++
-		case c.Phase == phase.Stopping && strings.Contains(c.Detail, "host memory is short"):
+		case c.Phase == phase.Stopping && strings.Contains(c.Detail, "rearrange_models"):
 			s.layoutMoves++
 			s.firstMoveAt = cmp.Or(s.firstMoveAt, now.Sub(epoch)-leadIn)
 		}
@@ -128,8 +132,8 @@ func TestLayoutForShortRAMIsKeptOrRegained(t *testing.T) {
 			score := s.run()
 			during, after := s.goodBetween(eventAt, recovered), s.goodBetween(recovered, length)
 			t.Logf("%.1f %% good in the next hour and %.1f %% then, %d failed; restarts: %v", 100*during, 100*after, score.Failed, s.restartsByHour(3))
-			if after < 0.98 {
-				t.Error("want 98 % good requests again")
+			if after < 0.98 || score.Failed > 0 {
+				t.Error("want 98 % good requests again, and no failure")
 			}
 		})
 	}
