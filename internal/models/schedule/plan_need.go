@@ -63,6 +63,9 @@ func (s *planner) NeededReplicas() map[string]int {
 func (s *planner) estimateNeed(p *pool) Need {
 	d := s.describe(p, func(m *model) bool { return s.isPlanned(m) && !m.Class.Request.NeedsNoGPU() })
 	d.MeanOnly = true // Users compare the count with their share of good requests. The workers and the floor follow each kind.
+	for _, c := range d.classes {
+		c.describeSlowSwaps(d.models, d.Models)
+	}
 	needed, held := s.neededLayout(p, d), layout.Predict(d.Input, d.present)
 	ended := p.ended.Recent(s.now)
 	if ended >= minMeasuredRequests {

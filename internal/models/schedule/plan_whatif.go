@@ -28,6 +28,9 @@ func (s *planner) NeededWith(now work.Time, poolName string, resizes Resizes) (n
 			smaller = append(smaller, m.Name)
 		}
 	}
+	for _, c := range d.classes {
+		c.describeSlowSwaps(d.models, d.Models)
+	}
 	return view.neededLayout(p, d), smaller
 }
 
