@@ -97,3 +97,13 @@ func TestPinNeedsNoCopyAndNeverSleepsToFreeOne(t *testing.T) {
 	unittest.Equal(t, "the pin is denied its copy", pin.deniedCopy, true)
 	unittest.Equal(t, "its phase", pin.Phase(), phase.Serving)
 }
+
+func TestUnusedCopyIsNotFreedDuringARollout(t *testing.T) {
+	for program, want := range map[string]phase.Phase{"": phase.Discarding, "old": phase.Serving} {
+		w := playing(t, "a sleeps disk start=30s; b sleeps program=new", "worker 1; keep-warm; ask a 1 then=1m; over 1; worker 2 awake=b program="+program)
+		a := w.s.engine(1, "a")
+		a.hasCopy, a.deniedCopy, a.copyIsUnused = true, true, true
+		w.s.freeUnusedCopies()
+		unittest.Equal(t, "a's phase while b runs the program "+program, a.Phase(), want)
+	}
+}
