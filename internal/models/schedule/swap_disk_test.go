@@ -45,7 +45,7 @@ func TestSleepBooksItsCopyAndADiscardFreesIt(t *testing.T) {
 }
 
 func TestCopyIsCountedOnceWhileItIsMade(t *testing.T) {
-	w := playing(t, "a sleeps disk ram=16", "worker 1 ram=24 awake=a")
+	w := playing(t, "a sleeps disk ram=16", "worker 1 ram=24 awake=a; keep-warm")
 	w.step(event.SleepModel{Model: "a"})
 	w.s.allotCopies(w.now, w.s.sortedModels)
 	e := w.s.engine(1, "a")
