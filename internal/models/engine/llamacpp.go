@@ -107,7 +107,7 @@ func llamaEmbeddingEnv(f flags, env []string, files modelfile.Info) []string {
 }
 
 // LastTokenPooling is the entry of EmbeddingEnv that is a guess.
-const LastTokenPooling = "LLAMA_ARG_POOLING=last"
+const LastTokenPooling = "LLAMA_ARG_POOLING=last" //nolint:gosec // It is no credential.
 
 // prepareLlamaCPP adds the API key, port, memory limits and LoRA adapters to a command.
 // It prefers environment variables to flags: they pass through a shell, old versions ignore unknown ones,
