@@ -96,6 +96,10 @@ func route(mux *http.ServeMux) http.Handler {
 		}
 		captured := statusCapture{header: http.Header{}}
 		h.ServeHTTP(&captured, r) // Only the mux can distinguish 404 from 405.
+		if escaped := escapeModelName(r); escaped != nil && captured.status == http.StatusNotFound {
+			mux.ServeHTTP(w, escaped)
+			return
+		}
 		p := problem(work.CodeNotFound, fmt.Sprintf("there is no %s: %s", r.URL.Path, adviceForPath(r.URL.Path)))
 		if captured.status == http.StatusMethodNotAllowed {
 			allow := captured.Header().Get("Allow")
