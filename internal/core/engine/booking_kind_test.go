@@ -59,3 +59,12 @@ func TestJobCannotMixKinds(t *testing.T) {
 	newTwoKindsLab(t).refuses(Submit{Spec: work.Spec{Tenant: "bob", Pool: "p", Command: []string{"true"}, Request: work.Request{GPUs: 3}}},
 		"a job cannot mix kinds of GPU, and a host has at most 2 of one kind")
 }
+
+func TestPlainJobIsToldThatItWaitsForAnotherKind(t *testing.T) {
+	l := newTwoKindsLab(t)
+	l.step(SetTenant{work.Tenant{Name: "bob", LimitModels: map[string]float64{"H100": 0}}})
+	l.start("bob", 2, 0)
+	if why := l.explanation(l.start("bob", 1, 0)).Reason.Msg; !strings.Contains(why, "limit of 0; this task needs 1 more, so it waits for another kind") {
+		t.Errorf("its reason is %q", why)
+	}
+}

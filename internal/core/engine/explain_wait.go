@@ -156,9 +156,16 @@ func (ex *explainer) whyModelLimitOrHostReserve(t *Task, q placement.Query) work
 	if !restricted || ex.cluster.Find(q) != nil || ex.cluster.Find(unrestricted) == nil {
 		return work.Reason{}
 	}
-	for _, m := range ex.cluster.CandidateModels(q.Pool, q.Request) {
+	candidates := ex.cluster.CandidateModels(q.Pool, q.Request)
+	for _, m := range candidates {
 		if q.BlockedModels[m] {
-			return ex.quota.WhyOverModelLimit(q.Tenant, ex.cluster.ModelAt(m).Key, ex.minMilli(t))
+			key := ex.cluster.ModelAt(m).Key
+			reason := ex.quota.WhyOverModelLimit(q.Tenant, key, ex.minMilli(t))
+			hasOtherKind := slices.ContainsFunc(candidates, func(other int) bool { return !q.BlockedModels[other] })
+			if hasOtherKind && ex.quota.HeldOfModel(q.Tenant, key) == 0 { // The limit alone would read as if it could never start.
+				reason.Msg += ", so it waits for another kind of GPU"
+			}
+			return reason
 		}
 	}
 	return work.WaitCPUOrMemory.Reasonf("it needs no GPU, and the free CPU and memory are kept for GPUs: %s of each host (allocation.gpu_host_share)",
