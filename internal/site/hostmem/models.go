@@ -1,6 +1,9 @@
 package hostmem
 
-import "io/fs"
+import (
+	"io/fs"
+	"slices"
+)
 
 // Models keep a margin below each cgroup limit: a twentieth of it, and at most 2 GiB. An engine's first sleep copies
 // buffers of unknown size beside its weights. At the limit the kernel kills an engine, or on Kubernetes the whole worker.
@@ -50,8 +53,9 @@ func ForModels(root fs.FS, pid int) (Budget, error) {
 	if own >= 0 {
 		b.LimitID, b.LimitMiB, b.LimitFreeMiB = limits[own].id(root), lowestMiB, b.CapacityMiB
 	}
+	keepMapped := mappedToKeep(root, pid, limits, m)
 	for i, l := range limits {
-		free := l.leftMiB(l.unmappedCache()) - marginMiB(l.mib())
+		free := l.leftMiB(l.spareCache(keepMapped)) - marginMiB(l.mib())
 		if i <= own {
 			b.LimitFreeMiB = min(b.LimitFreeMiB, free)
 		} else {
@@ -59,4 +63,20 @@ func ForModels(root fs.FS, pid int) (Budget, error) {
 		}
 	}
 	return b, nil
+}
+
+// mappedToKeep returns how many bytes of mapped files sleeping copies must not displace. Those are the engines' own: their
+// code, and the layers that llama.cpp runs on the CPU. A data set that a job maps is page cache like one that it reads.
+// The processes are examined only if more than a margin is at stake.
+func mappedToKeep(root fs.FS, pid int, limits []limit, m machine) int64 {
+	mapsMuch := func(l limit) bool {
+		mapped, _ := l.mappedFiles()
+		return l.mib() <= m.totalMiB && mapped>>20 > marginMiB(l.mib())
+	}
+	if slices.ContainsFunc(limits, mapsMuch) {
+		if bytes, known := mappedByEngines(root, pid); known {
+			return bytes
+		}
+	}
+	return allMapped
 }

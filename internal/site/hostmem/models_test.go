@@ -50,6 +50,33 @@ func TestPageCacheIsFreeUnlessMapped(t *testing.T) {
 	}
 }
 
+// The cgroup is full at 100 GiB, and 90 of those are mapped files.
+func TestOnlyEnginesMappedFilesCountAsUsed(t *testing.T) {
+	tree := []string{"proc/meminfo", "MemTotal: 999000000 kB\nMemAvailable: 999000000 kB\n", "proc/7/cgroup", "0::/",
+		"sys/fs/cgroup/memory.max", fmt.Sprint(100 << 30), "sys/fs/cgroup/memory.current", fmt.Sprint(100 << 30),
+		"sys/fs/cgroup/memory.stat", fmt.Sprintf("inactive_file %d\nfile_mapped %[1]d\n", 90<<30)}
+	for _, p := range []struct {
+		pid, parent, gib int
+		name, argument   string
+	}{
+		{2, 1, 0, "gpupool", "serve"},
+		{3, 2, 69, "python", "train.py"},
+		{7, 2, 0, "gpupool", "__worker"},
+		{8, 7, 1, "vllm", "serve"},
+		{9, 8, 1, "vllm", "rank"},
+		{10, 2, 0, "gpupool", "__worker"},
+		{11, 10, 0, "sh", "-c"},
+		{12, 11, 20, "llama-server", "-m"},
+	} {
+		dir := fmt.Sprint("proc/", p.pid)
+		tree = append(tree, dir+"/cmdline", p.name+"\x00"+p.argument+"\x00",
+			dir+"/status", fmt.Sprintf("Name:\t%s\nPPid:\t%d\nRssFile:\t%d kB\n", p.name, p.parent, p.gib<<20))
+	}
+	if b, err := ForModels(files(tree...), 7); err != nil || b.LimitFreeMiB != (69-2)<<10 {
+		t.Errorf("models get %d MiB, %v; want the job's 69 GiB less the margin", b.LimitFreeMiB, err)
+	}
+}
+
 func TestCgroupsAroundTheLimitCountForTheMachine(t *testing.T) {
 	const node, pod = "sys/fs/cgroup/node/", "sys/fs/cgroup/node/pod/"
 	b, err := ForModels(files("proc/meminfo", "MemTotal: 102400000 kB\nMemAvailable: 51200000 kB\n", "proc/7/cgroup", "0::/node/pod",
