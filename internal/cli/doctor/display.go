@@ -29,7 +29,8 @@ func (hc *hostChecker) checkDisplayCard() Result {
 	if len(small) == 0 {
 		return skip("no GPU is far smaller than the others")
 	}
+	// The installer's configuration has the section already, and a second one would keep the server from starting.
 	return warn("%s has far less memory than the largest GPU (%d GiB), but a job that names no kind can get it",
 		strings.Join(small, " and "), ceilGiB(largestMiB)).
-		withFix("nvidia: {exclude: [" + strings.Join(excluded, ", ") + "]}    # in the configuration, if it only drives a display; then restart the server")
+		withFix("exclude: [" + strings.Join(excluded, ", ") + "]    # if it only drives a display: indent this below nvidia: in the configuration, and restart the server")
 }

@@ -13,8 +13,8 @@ func TestDisplayCard(t *testing.T) {
 		excluded []string
 		fix      string
 	}{
-		"a T400 beside A100s":       {gib: []int64{80, 2, 80}, fix: "nvidia: {exclude: [1]}"},
-		"another is excluded":       {gib: []int64{80, 2, 80}, excluded: []string{"2"}, fix: "nvidia: {exclude: [2, 1]}"},
+		"a T400 beside A100s":       {gib: []int64{80, 2, 80}, fix: "exclude: [1]"},
+		"another is excluded":       {gib: []int64{80, 2, 80}, excluded: []string{"2"}, fix: "exclude: [2, 1]"},
 		"it is excluded":            {gib: []int64{80, 2}, excluded: []string{"1"}},
 		"a T4 beside an H200":       {gib: []int64{141, 15}},
 		"two small cards":           {gib: []int64{8, 12}},
