@@ -6,6 +6,7 @@ import (
 	"fmt"
 
 	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/site/hostmem"
 )
 
 // This file is about machines with too little RAM, which is no fault of theirs. A model then rests on disk if its engine
@@ -39,8 +40,12 @@ func describeShortRAM(e placedEngine, fit apitype.ModelFit) string {
 	}
 	switch {
 	case needMiB > e.availableMiB:
-		return fmt.Sprintf("too little RAM for a fast swap: a sleep in RAM takes %s %d GiB, and %d GiB are left for this model, so %d GiB more would do",
-			about, ceilGiB(needMiB), e.availableMiB/1024, ceilGiB(needMiB)-e.availableMiB/1024)
+		moreGiB, margin := ceilGiB(needMiB)-e.availableMiB/1024, ""
+		if withMargin := ceilGiB(hostmem.LimitFor(needMiB - e.availableMiB)); withMargin > moreGiB { // The margin grows with the limit.
+			moreGiB, margin = withMargin, "with the margin that stays free, "
+		}
+		return fmt.Sprintf("too little RAM for a fast swap: a sleep in RAM takes %s %d GiB, and %d GiB are left for this model, so %s%d GiB more would do",
+			about, ceilGiB(needMiB), e.availableMiB/1024, margin, moreGiB)
 	case e.OnDisk:
 		return fmt.Sprintf("too little RAM for a fast swap: it is kept for other models, and this one's weights need %d GiB more", ceilGiB(fit.WeightsMiB))
 	}

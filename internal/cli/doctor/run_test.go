@@ -59,6 +59,12 @@ func TestShortRAM(t *testing.T) {
 	}
 }
 
+// A limit of 10 GiB leaves 9.5. One of 28 would leave only 26.6 of the 27 that are needed.
+func TestShortRAMAllowsForTheMargin(t *testing.T) {
+	finding := describeShortRAM(placedEngine{availableMiB: 9728}, apitype.ModelFit{HostMiB: 27 << 10})
+	unittest.Contains(t, "finding", finding, "19 GiB more would do")
+}
+
 func TestShortRAMToPark(t *testing.T) {
 	var task apitype.Task
 	a10 := apitype.GPU{MemoryMiB: 23028}
