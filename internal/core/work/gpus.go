@@ -65,7 +65,7 @@ func NormalizeGPUs(s string) string {
 	amount, models, hasModels := strings.Cut(s, ":")
 	count, name, hasX := strings.Cut(s, "x")
 	validCount := count != "" && allDigits(count) && count != "0"
-	if hasX && !hasModels && validCount && startsWithLetter(name) { // "2xH100"
+	if hasX && !hasModels && validCount && (startsWithLetter(name) || isModelNumber(name)) { // "2xH100"
 		amount = count
 		models = name
 		hasModels = true
@@ -83,11 +83,18 @@ func NormalizeGPUs(s string) string {
 		amount = lower
 	}
 	amount = NormalizeSize(amount)
-	if hasModels {
-		return amount + ":" + strings.TrimSpace(models)
+	if !hasModels {
+		return amount
 	}
-	return amount
+	models = strings.TrimSpace(models)
+	if n, err := strconv.Atoi(models); err == nil && n > 0 && n <= MaxGPUsPerMember && isModelNumber(amount) { // "4090:2"
+		return strconv.Itoa(n) + ":" + amount
+	}
+	return amount + ":" + models
 }
+
+// isModelNumber reports whether s is a short name such as 4090, which is too large for a count of GPUs in one host.
+func isModelNumber(s string) bool { return len(s) == 4 && s[0] != '0' && allDigits(s) }
 
 // rejectGPUList refuses "0,1", which is how CUDA_VISIBLE_DEVICES and Docker select GPUs. It is never
 // read as a decimal comma: a user who wants two GPUs would get a tenth of one.

@@ -27,3 +27,13 @@ func TestShortNamesOfKinds(t *testing.T) {
 		}
 	}
 }
+
+func TestModelNumberInEverySpelling(t *testing.T) {
+	for given, want := range map[string]string{
+		"2x4090": "2:4090", "4090:2": "2:4090", "gpu:4090:2": "2:4090", "1024:4090": "1024:4090", "1024:A100": "1024:A100", "4090": "4090",
+	} {
+		if got := NormalizeGPUs(given); got != want {
+			t.Errorf("%s becomes %s, want %s", given, got, want)
+		}
+	}
+}
