@@ -5,7 +5,7 @@ import (
 	"strconv"
 	"strings"
 
-	procfs "github.com/gpupool/gpupool/internal/site/proc"
+	"github.com/gpupool/gpupool/internal/site/hostmem"
 )
 
 // checkZFS warns if ZFS's cache, the ARC, holds more than an eighth of the RAM beyond its minimum. The kernel leaves it
@@ -17,7 +17,7 @@ func (hc *hostChecker) checkZFS() Result {
 			arc[f[0]], _ = strconv.ParseInt(f[2], 10, 64)
 		}
 	}
-	size, total := arc["size"], procfs.ParseCounters(hc.readFile("proc/meminfo"))["MemTotal:"]<<10
+	size, total := arc["size"], hostmem.TotalMiB(hc.opts.System.FS)<<20
 	if size == 0 || total == 0 {
 		return skip("ZFS is not in use")
 	}
