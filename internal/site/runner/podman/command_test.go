@@ -49,14 +49,15 @@ func TestRunFlags(t *testing.T) {
 		spec runner.Spec
 		want []string
 	}{
-		"defaults":  {want: []string{"podman ", "--network none", "--user 5:6", "--read-only "}},
+		"defaults":  {want: []string{"podman ", "--network none", "--user 5:6 --group-add 7", "--read-only "}},
 		"submitter": {runner.Spec{User: &work.User{UID: 1, GID: 2, Groups: []uint32{3}}}, []string{"--user 1:2 --group-add 3"}},
 		"limits":    {runner.Spec{CPUMilli: 500, MemoryMiB: 64}, []string{"--cpus 0.5", "--memory 64m --memory-swap 64m"}},
 		"terminal":  {runner.Spec{Dir: "/d", Streams: work.Streams{Terminal: work.Terminal{Cols: 80}}}, []string{"--workdir /d", "--interactive", "--tty"}},
 		"network":   {runner.Spec{Container: work.Container{Network: "bridge"}}, []string{"--network bridge"}},
 		"volume":    {runner.Spec{Container: volume("/usr/bin", "/v")}, []string{"src=/usr/bin,dst=/v,bind-propagation=rprivate,nosuid,nodev,readonly"}},
 	} {
-		r := newTestRunner(t, Options{Image: "base", Volumes: []string{"/usr"}, User: func(string) *work.User { return &work.User{UID: 5, GID: 6} }})
+		account := func(string) *work.User { return &work.User{UID: 5, GID: 6, Groups: []uint32{7}} }
+		r := newTestRunner(t, Options{Image: "base", Volumes: []string{"/usr"}, User: account})
 		got := strings.Join(launch(t, r, c.spec).Run, " ")
 		for _, want := range c.want {
 			if !strings.Contains(got, want) {

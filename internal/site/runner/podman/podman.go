@@ -203,17 +203,16 @@ func (r *Runner) accountOf(s runner.Spec) *work.User {
 	return nil
 }
 
-// userArgs selects the container's user. Only a submitter's supplementary groups are passed on.
+// userArgs gives the container its account's user and groups. Leaving a group out could also add access, because a mode
+// such as 0705 keeps only that group out.
 func (r *Runner) userArgs(s runner.Spec) []string {
 	account := r.accountOf(s)
 	if account == nil {
 		return nil
 	}
 	args := []string{"--user", fmt.Sprintf("%d:%d", account.UID, account.GID)}
-	if s.User != nil {
-		for _, g := range s.User.Groups {
-			args = append(args, "--group-add", strconv.FormatUint(uint64(g), 10))
-		}
+	for _, g := range account.Groups {
+		args = append(args, "--group-add", strconv.FormatUint(uint64(g), 10))
 	}
 	return args
 }
