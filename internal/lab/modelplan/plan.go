@@ -97,6 +97,7 @@ func Make(ctx context.Context, o Options) (_ *Plan, err error) {
 	var c config.Config
 	if o.Config != "" {
 		c, err = config.Load(o.Config)
+		p.costs.NoRearrange = !c.RearrangeModels
 	} else {
 		c.Models, err = p.readServer(ctx)
 	}

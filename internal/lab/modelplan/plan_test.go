@@ -20,6 +20,7 @@ import (
 	"github.com/gpupool/gpupool/internal/lab/serving"
 	"github.com/gpupool/gpupool/internal/lab/workload"
 	"github.com/gpupool/gpupool/internal/models/modelfile/modelfiletest"
+	"github.com/gpupool/gpupool/internal/site/hosttest"
 )
 
 const header = "request_time,model_name,input_length,output_length\n"
@@ -148,6 +149,22 @@ func TestLittleHostMemoryCostsGPUs(t *testing.T) {
 	cancel()
 	if _, err := Make(ctx, o); !errors.Is(err, context.Canceled) {
 		t.Errorf("a cancelled plan returned %v", err)
+	}
+}
+
+func TestPlanHeedsThatRearrangingIsOff(t *testing.T) {
+	hosttest.Long(t)
+	gpus := func(key string) int {
+		o := setup(t, "1x4xH100-80GB", models(12, small, large, small)+key, poisson(12, 0.037, 10*time.Minute))
+		o.HostMemory, o.ReloadSpeed = "170GiB", "1GB/s"
+		p, err := Make(t.Context(), o)
+		if err != nil || p.GPUs[pooled] == nil {
+			t.Fatalf("the plan has no count: %v", err)
+		}
+		return *p.GPUs[pooled]
+	}
+	if on, off := gpus(""), gpus("rearrange_models: false"); on >= off {
+		t.Errorf("with short RAM, got %d GPUs with rearranging and %d without, want more without", on, off)
 	}
 }
 
