@@ -72,12 +72,14 @@ func TestSecureCluster(t *testing.T) {
 		}
 	}
 
-	ca.sign("default", x509.Certificate{Subject: pkix.Name{CommonName: "default"}, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}})
-	clientTLS, err := client.TLS{CA: ca.file("ca.crt"), Cert: ca.file("default.crt"), Key: ca.file("default.key")}.Config()
+	_, err = adminClient.PutTenant(ctx, "vision", apitype.TenantSpec{})
+	harness.Must(t, err)
+	ca.sign("vision", x509.Certificate{Subject: pkix.Name{CommonName: "vision"}, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}})
+	clientTLS, err := client.TLS{CA: ca.file("ca.crt"), Cert: ca.file("vision.crt"), Key: ca.file("vision.key")}.Config()
 	harness.Must(t, err)
 	certified, err := client.New(follower.URL, "", client.WithTLS(clientTLS))
 	harness.Must(t, err)
-	if task, err := certified.Submit(ctx, spec, ""); err != nil || task.Tenant != "default" {
+	if task, err := certified.Submit(ctx, spec, ""); err != nil || task.Tenant != "vision" {
 		t.Errorf("a write by certificate through a follower: %+v, %v", task, err)
 	}
 
