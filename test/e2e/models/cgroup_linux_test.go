@@ -25,7 +25,7 @@ func newMemoryCgroup(t *testing.T) (dir, limitFile string) {
 	if _, err := os.Stat(parent); err != nil {
 		parent, limitFile = "/sys/fs/cgroup", "memory.max"
 	}
-	dir, err := os.MkdirTemp(parent, "gpupool-test-")
+	dir, err := os.MkdirTemp(parent, "gpupool-test-") //nolint:usetesting // It is a cgroup.
 	if err != nil {
 		hosttest.SkipOptional(t, "a memory cgroup cannot be made, which needs root and a writable /sys/fs/cgroup")
 	}
