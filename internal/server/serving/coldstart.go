@@ -32,7 +32,7 @@ func limitWarnings(tight []endpoint.TightLimit) []string {
 	}
 	worst := slices.MaxFunc(tight, func(a, b endpoint.TightLimit) int { return cmp.Compare(a.NeededMiB-a.LimitMiB, b.NeededMiB-b.LimitMiB) })
 	// The figure is rounded up beyond what a measurement may vary, so that following it is enough.
-	neededGiB := (worst.NeededMiB + worst.NeededMiB/32 + 1023) / 1024
+	neededGiB := (worst.NeededMiB + max(worst.NeededMiB/32, 256) + 1023) / 1024
 	return []string{fmt.Sprintf("some models cannot sleep in RAM: a memory limit of %s on host %s does not hold every copy, and one of %d GiB would. "+
 		"Raise the limit of the container, the service or the workers' pod template", gib(worst.LimitMiB), worst.Host, neededGiB)}
 }
