@@ -69,7 +69,7 @@ func (ex *explainer) firstObstacle(t *Task) cause {
 	for _, other := range causes[1:] {
 		first.Msg += "; " + other.Msg
 	}
-	first.Msg += ex.inventory.UnavailableNote(t.pool.Name)
+	first.Msg += ex.inventory.UnavailableNote(t.pool.Name, &t.Spec.Request)
 	return first
 }
 
@@ -78,6 +78,7 @@ func (ex *explainer) whyNoRoom(t *Task) cause {
 	p, r := t.pool, t.request()
 	moves := ex.describeMoves(t)
 	defer ex.liftReservations(p)()
+	defer ex.hideFromPlacement(ex.placer.taintedGPUs(t))()
 	reason := ex.cluster.WhyNoFit(p.Name, t.Tenant(), r)
 	if reason.Code == work.WaitNoFeasibleHost {
 		suitable := ex.suitableGPUs(p, r)
@@ -181,7 +182,7 @@ func (ex *explainer) whyGated(t *Task) work.Reason {
 			return work.WaitHeld.Reasonf("the pod before it was stopped at a time limit or for idling")
 		}
 		if t.Spec.AdoptedWorkload != "" {
-			return work.WaitHeld.Reasonf("not all of its pods are here: some are gone and not yet replaced, or they run in another cluster")
+			return work.WaitHeld.Reasonf("not all of its pods are here: some are gone and not yet replaced, a ResourceQuota has no room for them, or they run in another cluster")
 		}
 		return work.WaitHeld.Reasonf("it is on hold")
 	}

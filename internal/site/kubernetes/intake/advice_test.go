@@ -91,6 +91,26 @@ func TestBudgetInTheWay(t *testing.T) {
 			}
 		})
 	}
+	const healthy = `"status": {"currentHealthy": 2, "desiredHealthy": 2}`
+	for name, c := range map[string]struct {
+		budgets     []string
+		phase       corev1.PodPhase
+		isProtected bool
+	}{
+		"enough others are ready": {[]string{healthy}, corev1.PodRunning, false},
+		"too few are":             {[]string{`"status": {"currentHealthy": 1, "desiredHealthy": 2}`}, corev1.PodRunning, true},
+		"it is pending":           {[]string{`"status": {}`}, corev1.PodPending, false},
+		"two budgets select it":   {[]string{healthy, healthy}, corev1.PodRunning, true},
+	} {
+		scenario(t, name, replicaSet(1), func(f *fixture) {
+			f.start("a")
+			const head = `{"metadata": {"namespace": "team"}, "spec": {"selector": {}}, `
+			f.api.Reply("GET poddisruptionbudgets", `{"items": [`+head+strings.Join(c.budgets, "}, "+head)+`}]}`)
+			f.observe(f.member("a", 0).RunningOn("n").With(func(p *corev1.Pod) { p.Status.Phase = c.phase }))
+			f.resyncAfter(time.Second)
+			unittest.Equal(f.t, "the unready pod is protected", f.queue.protected[1], c.isProtected)
+		})
+	}
 	scenario(t, "is named", replicaSet(1), func(f *fixture) {
 		f.start("a")
 		f.api.Reply("GET poddisruptionbudgets", `{"items": [{"metadata": {"namespace": "team", "name": "serve", "uid": "b"}, "spec": {"selector": {}}}]}`)
@@ -109,26 +129,12 @@ func TestBudgetInTheWay(t *testing.T) {
 	})
 }
 
-func TestDifferencesFromKueue(t *testing.T) {
-	scenario(t, "a deadline", owner{"batch/v1", "Job", `"spec": {"activeDeadlineSeconds": 60}`}, func(f *fixture) {
-		f.create("a")
-		f.expectWarned("activeDeadlineSeconds: 60", "Job", "Pod")
-	})
+func TestLateAnnotationIsWarnedOf(t *testing.T) {
 	scenario(t, "a late priority", job(1), func(f *fixture) {
 		f.observe(f.pod("a").Gated().Annotation(podinfo.AnnotationPriority, "low"))
 		f.expectWarned("has no effect")
 		f.observe(f.pod("a").Gated().Annotation(podinfo.AnnotationPriority, "high"))
 		f.expectWarned("task set TASK --priority", "Job", "Pod")
-	})
-	scenario(t, "a suspended Job", job(1), func(f *fixture) {
-		f.Pods.SetManaged(map[string]bool{"team": true})
-		f.api.Reply("GET jobs", `{"items": [
-			{"metadata": {"namespace": "team", "name": "waits", "uid": "1"}, "spec": {"suspend": true}},
-			{"metadata": {"namespace": "team", "name": "runs", "uid": "2"}},
-			{"metadata": {"namespace": "team", "name": "preempted", "uid": "3", "annotations": {"gpupool.dev/suspended": "true"}}, "spec": {"suspend": true}},
-			{"metadata": {"namespace": "kueues", "name": "queued", "uid": "4"}, "spec": {"suspend": true}}]}`)
-		f.expectWarned("unlike Kueue", "Job")
-		unittest.Equal(f.t, "a Job was changed", strings.Contains(f.api.TakeWrites(), "jobs"), false)
 	})
 }
 

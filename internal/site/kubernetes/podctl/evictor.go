@@ -68,6 +68,9 @@ func (e *Evictor) Preempt(ctx context.Context, p *corev1.Pod, eviction Eviction)
 	// If the pod is a task by itself, the rest of its job can keep running in two cases: the gang is elastic, or the
 	// owner is a plain Job (MaybeIndependent) that does not count evictions.
 	ignoresEviction := job.IgnoresDisruptions || podinfo.RerunsIfInterrupted(p) && !job.CountsDeletions
+	if job.OwnFailurePolicy != nil {
+		ignoresEviction = !podinfo.WouldFailJobIfEvicted(job.OwnFailurePolicy, p)
+	}
 	evictPodOnly := eviction.SoleMember && (job.Gang.Elastic || job.Gang.MaybeIndependent && ignoresEviction)
 	// A gang is inferred if its owner is a plain Job or its size is unknown, so its pods may not need each other.
 	// If the scheduler gives no reason for the stop, or a node was lost, only this pod is affected.
@@ -83,7 +86,7 @@ func (e *Evictor) Preempt(ctx context.Context, p *corev1.Pod, eviction Eviction)
 	switch {
 	case err != nil: // The pod's owners could not be read, which is handled below.
 	case suspends && eviction.NoRestart: // The job stays suspended until its user resumes it.
-		action, err = "suspended", e.patch(ctx, job.Path,
+		action, err = "suspended", e.PatchOwner(ctx, job.Path,
 			workload.SuspendPatch(job.SuspendField, true /* suspend */, false /* autoResume */))
 		if err == nil {
 			err = e.clearStartTime(ctx, job.Path)
@@ -113,7 +116,7 @@ func (e *Evictor) Preempt(ctx context.Context, p *corev1.Pod, eviction Eviction)
 			e.stopped[eviction.Task] = job.UID
 			e.mu.Unlock()
 		}
-		if err := e.Evict(ctx, p, eviction.Grace); err != nil {
+		if err := e.EvictUncounted(ctx, p, eviction.Grace); err != nil {
 			return err
 		}
 	}
@@ -162,8 +165,8 @@ func (e *Evictor) Resume(ctx context.Context, task work.TaskID) {
 		return
 	}
 	current, err := e.owners.Read(ctx, job)
-	// The job may have been deleted since, or resumed and then suspended by its user.
-	if err == nil && current.State() == workload.Active && current.ResumeField() != nil {
+	// The job may have been deleted since, or resumed and then suspended by its user or in the queue.
+	if err == nil && current.State() == workload.Active && current.ResumeField() != nil && current.Metadata.Labels[workload.LabelQueued] == "" {
 		err = e.SetSuspended(ctx, job.Path, job.SuspendField, false /* suspend */)
 	}
 	if err != nil {
@@ -196,7 +199,7 @@ func (e *Evictor) SetSuspended(ctx context.Context, path string, field []string,
 			return err
 		}
 	}
-	return e.patch(ctx, path, workload.SuspendPatch(field, suspend, suspend /* autoResume */))
+	return e.PatchOwner(ctx, path, workload.SuspendPatch(field, suspend, suspend /* autoResume */))
 }
 
 // checkNoFalseSuccess returns an error while a Kubeflow job has a deleted pod that exited with 0. Once resumed, the training
@@ -223,17 +226,18 @@ func (e *Evictor) clearStartTime(ctx context.Context, path string) error {
 	if !strings.HasPrefix(path, "/apis/batch/") {
 		return nil
 	}
-	err := e.patch(ctx, path+"/status", []byte(`{"status":{"startTime":null}}`))
+	err := e.PatchOwner(ctx, path+"/status", []byte(`{"status":{"startTime":null}}`))
 	return kubeapi.IgnoreStatus(err, http.StatusUnprocessableEntity, http.StatusForbidden)
 }
 
-func (e *Evictor) patch(ctx context.Context, path string, body []byte) error {
+// PatchOwner applies a merge patch to the object at an API path.
+func (e *Evictor) PatchOwner(ctx context.Context, path string, body []byte) error {
 	return e.api.Patch(types.MergePatchType).AbsPath(path).Body(body).Do(ctx).Error()
 }
 
 func (e *Evictor) stopNotebook(ctx context.Context, o workload.Workload) error {
 	body := fmt.Sprintf(`{"metadata":{"annotations":{%q:%q}}}`, workload.AnnotationStopped, time.Now().UTC().Format(time.RFC3339))
-	return e.patch(ctx, o.Path, []byte(body))
+	return e.PatchOwner(ctx, o.Path, []byte(body))
 }
 
 // Evict asks the cluster to end a pod. A PodDisruptionBudget may refuse that for now.
