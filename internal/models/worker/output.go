@@ -28,22 +28,25 @@ var (
 	harmlessLine = lazyregexp.New(`^([\d.]+ )?W |(?i:\bwarn(ing)?\b)|File "|\braise |HTTP/1\.1"`)
 )
 
+var customizeNotice = lazyregexp.New(`Error in (site|user)customize; set PYTHONVERBOSE for traceback:$`)
+
 // output copies an engine's output to the log, line by line under the model's name, and watches it for the cause of a
 // failure. The cause is rarely in the last line: vLLM prints hundreds of lines of tracebacks after it.
 type output struct {
 	log      io.Writer
 	optional []string // options that gpupool added to the command, and can drop if the engine rejects them
 
-	mu         sync.Mutex
-	model      string
-	partial    []byte    // output after the last complete line
-	redrawn    time.Time // when a progress bar was last logged
-	last       string    // the last line that is not blank
-	frame      string    // the last frame of a Python traceback
-	rejected   []string  // the entries of optional that the engine has rejected
-	stockSleep string    // see engine.StockSleepReason
-	layers     engine.Layers
-	lines      int // lines seen, except blank ones and those that log a GET, such as a health check
+	mu            sync.Mutex
+	model         string
+	partial       []byte    // output after the last complete line
+	redrawn       time.Time // when a progress bar was last logged
+	last          string    // the last line that is not blank
+	frame         string    // the last frame of a Python traceback
+	rejected      []string  // the entries of optional that the engine has rejected
+	stockSleep    string    // see engine.StockSleepReason
+	layers        engine.Layers
+	nextIsIgnored bool // the next line has an exception that Python has ignored
+	lines         int  // lines seen, except blank ones and those that log a GET, such as a health check
 
 	// Engines also log errors that they recover from, so these lines expire. Each call of noteHealthy drops earlier
 	// and moves recent into its place.
@@ -52,13 +55,14 @@ type output struct {
 
 // failureLines are lines that may explain a failure.
 type failureLines struct {
-	exception   string   // the first Python exception
-	errors      []string // the first and the last lines that report an error
-	outOfMemory string   // the first line that reports a lack of GPU memory
-	noToolkit   bool     // a line reports the lack of a CUDA toolkit
-	noDownload  bool     // such a line reports that kernels could not be downloaded
-	needKVMiB   int64    // the KV cache size that the engine says it needs, or 0
-	fitTokens   int      // the context that it says its cache would hold, or 0
+	exception       string   // the first Python exception
+	errors          []string // the first and the last lines that report an error
+	outOfMemory     string   // the first line that reports a lack of GPU memory
+	noToolkit       bool     // a line reports the lack of a CUDA toolkit
+	noDownload      bool     // such a line reports that kernels could not be downloaded
+	mayBlameSampler bool     // see engine.MayBlameSampler
+	needKVMiB       int64    // the KV cache size that the engine says it needs, or 0
+	fitTokens       int      // the context that it says its cache would hold, or 0
 }
 
 // Write never fails, because an engine must not die of a broken log.
@@ -121,6 +125,11 @@ func (o *output) scan(line string) {
 	if line == "" {
 		return
 	}
+	// Python goes on after such an error, which it reports on the next line (execsitecustomize in site.py).
+	isIgnored := o.nextIsIgnored
+	if o.nextIsIgnored = customizeNotice().MatchString(line); isIgnored || o.nextIsIgnored {
+		return
+	}
 	o.last = truncateLine(line)
 	if !strings.Contains(line, "GET /") {
 		o.lines++
@@ -130,6 +139,7 @@ func (o *output) scan(line string) {
 	o.stockSleep = cmp.Or(o.stockSleep, engine.StockSleepReason(o.last))
 	o.recent.noToolkit = o.recent.noToolkit || engine.LacksToolkit(line)
 	o.recent.noDownload = o.recent.noDownload || o.recent.noToolkit && engine.FailedDownload(line)
+	o.recent.mayBlameSampler = o.recent.mayBlameSampler || engine.MayBlameSampler(line)
 	if isOOM, need := engine.OutOfMemory(line); isOOM {
 		o.recent.outOfMemory = cmp.Or(o.recent.outOfMemory, o.last)
 		o.recent.needKVMiB = max(o.recent.needKVMiB, need)
@@ -155,8 +165,10 @@ var bareException = lazyregexp.New(`(?:^|[\])]:? |\x1b\[[\d;]+m )((?:\w+\.)*(?:[
 // exceptionIn quotes the Python exception in a line from its class name on, or returns "". One that has no message, such as
 // a failed assert, is quoted with the last frame of its traceback.
 func exceptionIn(line, frame string) string {
-	if before, _, found := strings.Cut(line, "Error: "); found {
-		return line[strings.LastIndexByte(before, ' ')+1:]
+	for _, ending := range []string{"Error: ", "OutOfResources: "} { // The second is Triton's, for a kernel that a GPU is too small for.
+		if before, _, found := strings.Cut(line, ending); found {
+			return line[strings.LastIndexByte(before, ' ')+1:]
+		}
 	}
 	switch m := bareException().FindStringSubmatch(line); {
 	case m == nil:
@@ -228,13 +240,14 @@ func (o *output) failureLines() failureLines {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	return failureLines{
-		exception:   cmp.Or(o.earlier.exception, o.recent.exception),
-		errors:      keepEnds(slices.Clone(o.earlier.errors), o.recent.errors...),
-		outOfMemory: cmp.Or(o.earlier.outOfMemory, o.recent.outOfMemory),
-		noToolkit:   o.earlier.noToolkit || o.recent.noToolkit,
-		noDownload:  o.earlier.noDownload || o.recent.noDownload,
-		needKVMiB:   max(o.earlier.needKVMiB, o.recent.needKVMiB),
-		fitTokens:   cmp.Or(o.earlier.fitTokens, o.recent.fitTokens),
+		exception:       cmp.Or(o.earlier.exception, o.recent.exception),
+		errors:          keepEnds(slices.Clone(o.earlier.errors), o.recent.errors...),
+		outOfMemory:     cmp.Or(o.earlier.outOfMemory, o.recent.outOfMemory),
+		noToolkit:       o.earlier.noToolkit || o.recent.noToolkit,
+		noDownload:      o.earlier.noDownload || o.recent.noDownload,
+		mayBlameSampler: o.earlier.mayBlameSampler || o.recent.mayBlameSampler,
+		needKVMiB:       max(o.earlier.needKVMiB, o.recent.needKVMiB),
+		fitTokens:       cmp.Or(o.earlier.fitTokens, o.recent.fitTokens),
 	}
 }
 
