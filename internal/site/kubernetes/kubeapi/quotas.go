@@ -70,28 +70,61 @@ func usageOf(p *corev1.Pod) corev1.ResourceList {
 	return usage
 }
 
-// covers reports whether the quota is sure to count a pod. Of the scopes, it knows only PriorityClass.
+// covers reports whether the quota counts a pod, as podMatchesScopeFunc in that file decides.
 func (q quotaRoom) covers(p *corev1.Pod) bool {
-	if len(q.spec.Scopes) > 0 || q.spec.ScopeSelector == nil {
-		return len(q.spec.Scopes) == 0
+	var scopes []corev1.ScopedResourceSelectorRequirement
+	for _, name := range q.spec.Scopes {
+		scopes = append(scopes, corev1.ScopedResourceSelectorRequirement{ScopeName: name, Operator: corev1.ScopeSelectorOpExists})
 	}
-	return !slices.ContainsFunc(q.spec.ScopeSelector.MatchExpressions, func(x corev1.ScopedResourceSelectorRequirement) bool {
-		class := p.Spec.PriorityClassName
-		matches := map[corev1.ScopeSelectorOperator]bool{
+	if q.spec.ScopeSelector != nil {
+		scopes = append(scopes, q.spec.ScopeSelector.MatchExpressions...)
+	}
+	return !slices.ContainsFunc(scopes, func(x corev1.ScopedResourceSelectorRequirement) bool { return !isInScope(p, x) })
+}
+
+// isInScope takes a pod to be outside a scope that is unknown. If it is refused after all, its task gives its GPUs back.
+func isInScope(p *corev1.Pod, x corev1.ScopedResourceSelectorRequirement) bool {
+	switch class := p.Spec.PriorityClassName; x.ScopeName {
+	case corev1.ResourceQuotaScopeTerminating, corev1.ResourceQuotaScopeNotTerminating:
+		return (p.Spec.ActiveDeadlineSeconds != nil) == (x.ScopeName == corev1.ResourceQuotaScopeTerminating)
+	case corev1.ResourceQuotaScopeBestEffort, corev1.ResourceQuotaScopeNotBestEffort:
+		usage := usageOf(p)
+		return (usage.Cpu().IsZero() && usage.Memory().IsZero()) == (x.ScopeName == corev1.ResourceQuotaScopeBestEffort)
+	case corev1.ResourceQuotaScopePriorityClass:
+		return map[corev1.ScopeSelectorOperator]bool{
 			corev1.ScopeSelectorOpIn:           slices.Contains(x.Values, class),
 			corev1.ScopeSelectorOpNotIn:        !slices.Contains(x.Values, class),
 			corev1.ScopeSelectorOpExists:       class != "",
 			corev1.ScopeSelectorOpDoesNotExist: class == "",
-		}
-		return x.ScopeName != corev1.ResourceQuotaScopePriorityClass || !matches[x.Operator]
-	})
+		}[x.Operator]
+	default:
+		return false
+	}
 }
 
 // After returns the room that some pods would leave. If they do not fit, shortage names what they lack, as in "the
 // ResourceQuota team has too little requests.cpu left".
 func (r Room) After(pods []*corev1.Pod) (rest Room, shortage string) {
-	for _, q := range r {
-		q.left = q.left.DeepCopy()
+	rest = r.change(pods, func(quota string, name corev1.ResourceName, left *apiresource.Quantity, needed apiresource.Quantity) {
+		if left.Sub(needed); shortage == "" && needed.Sign() > 0 && left.Sign() < 0 {
+			shortage = "the ResourceQuota " + quota + " has too little " + string(name) + " left"
+		}
+	})
+	return rest, shortage
+}
+
+// Without returns the room that there will be once some pods, which the quotas count now, are gone.
+func (r Room) Without(pods []*corev1.Pod) Room {
+	return r.change(pods, func(_ string, _ corev1.ResourceName, left *apiresource.Quantity, needed apiresource.Quantity) {
+		left.Add(needed)
+	})
+}
+
+// change returns a copy in which apply has been called for each pod, and each resource of the quotas that count it.
+func (r Room) change(pods []*corev1.Pod, apply func(quota string, name corev1.ResourceName, left *apiresource.Quantity, needed apiresource.Quantity)) Room {
+	changed := slices.Clone(r)
+	for i, q := range changed {
+		changed[i].left = q.left.DeepCopy()
 		names := slices.Sorted(maps.Keys(q.left))
 		for _, p := range pods {
 			if !q.covers(p) {
@@ -99,15 +132,11 @@ func (r Room) After(pods []*corev1.Pod) (rest Room, shortage string) {
 			}
 			usage := usageOf(p)
 			for _, name := range names {
-				left, needed := q.left[name], usage[name]
-				left.Sub(needed)
-				q.left[name] = left
-				if shortage == "" && needed.Sign() > 0 && left.Sign() < 0 {
-					shortage = "the ResourceQuota " + q.name + " has too little " + string(name) + " left"
-				}
+				left := changed[i].left[name]
+				apply(q.name, name, &left, usage[name])
+				changed[i].left[name] = left
 			}
 		}
-		rest = append(rest, q)
 	}
-	return rest, shortage
+	return changed
 }

@@ -24,6 +24,9 @@ func TestRoom(t *testing.T) {
 		{`"hard": {"pods": "1"}, ` + ofClass + `["high"]}]}`, "", 1},
 		{`"hard": {"pods": "1"}, ` + ofClass + `["low"]}]}`, "", 9},
 		{`"hard": {"pods": "1"}, "scopes": ["Terminating"]`, "", 9},
+		{`"hard": {"pods": "1"}, "scopes": ["NotTerminating", "NotBestEffort"]`, "", 1},
+		{`"hard": {"pods": "1"}, "scopes": ["NotTerminating", "BestEffort"]`, "", 9},
+		{`"hard": {"pods": "1"}, "scopeSelector": {"matchExpressions": [{"scopeName": "NotTerminating", "operator": "Exists"}]}`, "", 1},
 		{`"hard": {"services": "1", "requests.storage": "1Gi"}`, "", -1},
 	} {
 		api := kubetest.NewStub(t)
