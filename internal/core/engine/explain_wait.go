@@ -182,7 +182,8 @@ func (ex *explainer) whyGated(t *Task) work.Reason {
 			return work.WaitHeld.Reasonf("the pod before it was stopped at a time limit or for idling")
 		}
 		if t.Spec.AdoptedWorkload != "" {
-			return work.WaitHeld.Reasonf("not all of its pods are here: some are gone and not yet replaced, a ResourceQuota has no room for them, or they run in another cluster")
+			return work.WaitHeld.Reasonf("its pods cannot start yet: some are gone and not yet replaced, a ResourceQuota has no room for them, " +
+				"their nodes have lost labels that they select, or they run in another cluster")
 		}
 		return work.WaitHeld.Reasonf("it is on hold")
 	}

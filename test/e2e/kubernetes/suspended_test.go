@@ -126,6 +126,8 @@ func TestKubernetesSuspendedJobs(t *testing.T) {
 	}{
 		"preempted": {1, (*team).waitsAfterAPreemption},
 		"gangs":     {4, (*team).gangsShareAQuota},
+		"order":     {4, (*team).laterJobsLeaveTheQuotaToAGang},
+		"leaving":   {1, (*team).leavesWhileSuspended},
 		"refused":   {1, (*team).podsDoNotCome},
 		"users":     {1, (*team).usersHaveTheLastWord},
 		"kueue":     {1, (*team).movesFromKueue},
@@ -163,14 +165,43 @@ func (x *team) gangsShareAQuota() {
 	x.complete("b", 2)
 }
 
-// podsDoNotCome has the pods refused by a quota whose scope gpupool does not evaluate.
+// laterJobsLeaveTheQuotaToAGang has free GPUs throughout, and room in the quota for the later Job.
+func (x *team) laterJobsLeaveTheQuotaToAGang() {
+	x.quota("gpus", object{"hard": object{"requests.nvidia.com/gpu": 2}})
+	x.submit("ahead", nil)
+	x.awaitRunning("ahead", 1)
+	x.submit("gang", asGang())
+	x.awaitEvent("gang", "is not queued until its whole gang can be created")
+	x.submit("later", nil)
+	x.awaitSuspended("later")
+	x.complete("ahead", 1)
+	x.complete("gang", 2)
+	x.complete("later", 1)
+}
+
+func (x *team) label(key string, value any) {
+	x.change("/api/v1/namespaces/"+x.name, object{"metadata": object{"labels": object{key: value}}})
+}
+
+func (x *team) leavesWhileSuspended() {
+	x.submit("ahead", nil)
+	x.awaitRunning("ahead", 1)
+	x.submit("next", withDeadline())
+	x.awaitSuspended("next")
+	x.label("gpupool.dev/managed", nil)
+	x.awaitQueued(0)
+	x.complete("ahead", 1)
+	x.complete("next", 1)
+}
+
+// podsDoNotCome has the pods refused by Pod Security, which gpupool does not foresee.
 func (x *team) podsDoNotCome() {
 	x.submit("ahead", nil)
 	x.awaitRunning("ahead", 1)
 	x.submit("next", withDeadline())
 	x.awaitSuspended("next")
 	before := x.queued()
-	x.quota("none", object{"hard": object{"pods": 0}, "scopes": []string{"NotTerminating"}})
+	x.label("pod-security.kubernetes.io/enforce", "restricted")
 	x.complete("ahead", 1)
 	x.awaitEvent("next", "has given back its GPUs")
 	x.awaitSuspended("next")
@@ -178,7 +209,7 @@ func (x *team) podsDoNotCome() {
 	if n := x.countGPUs(x.pool, func(g apitype.GPU) bool { return g.Host == x.name+"-0" && g.Health != "ok" && g.Health != "cordoned" }); n > 0 {
 		x.T.Error("its GPU was blamed")
 	}
-	x.remove("/api/v1/namespaces/" + x.name + "/resourcequotas/none")
+	x.label("pod-security.kubernetes.io/enforce", nil)
 	x.complete("next", 1)
 }
 

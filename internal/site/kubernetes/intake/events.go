@@ -67,8 +67,8 @@ func (in *Intake) explain(tasks []*podTask) {
 	for _, task := range tasks {
 		pods, _ := in.Pods.GatedPodsOf(task.TaskPods)
 		for _, p := range pods {
-			if task.quotaShortage != "" {
-				in.recordEvent(p, fmt.Sprintf("queued as task %d, and held until its pods can be created: %s", task.Task, task.quotaShortage))
+			if task.obstacle != "" {
+				in.recordEvent(p, fmt.Sprintf("queued as task %d, and held until %s", task.Task, task.obstacle))
 			} else if text := reasons[task.Task]; text != "" {
 				in.recordEvent(p, text+in.describePodRules(task)+in.describeSurge(task, p))
 			}

@@ -61,9 +61,11 @@ func (q *recordingQueue) Submit(_ context.Context, specs []work.Spec) (out []sit
 }
 
 func (q *recordingQueue) Hold(_ context.Context, id work.TaskID, on bool) error {
-	if !slices.ContainsFunc(q.tasks, func(a site.Adopted) bool { return a.Task == id && a.Queued }) {
+	i := slices.IndexFunc(q.tasks, func(a site.Adopted) bool { return a.Task == id && a.Queued })
+	if i < 0 {
 		return errors.New("not queued")
 	}
+	q.tasks[i].Held = on
 	q.record("hold %t", on)
 	return nil
 }

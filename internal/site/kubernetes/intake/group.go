@@ -291,7 +291,7 @@ func (in *Intake) submitGroups(ctx context.Context, names []string) {
 			continue
 		}
 		for {
-			task, s := in.nextTask(name, g)
+			task, s := in.nextTask(ctx, name, g)
 			if task == nil {
 				break
 			}
@@ -316,6 +316,9 @@ func (in *Intake) submitGroups(ctx context.Context, names []string) {
 		// The ID of a rejected task is 0. Such tasks are dropped below.
 		created[i].Task = x.Task
 		in.recordSubmission(created[i], x.Err)
+		if x.Err == nil && created[i].obstacle != "" {
+			in.holdFor(ctx, created[i], created[i].obstacle)
+		}
 	}
 	for _, name := range names {
 		if g := in.groups[name]; g != nil {
@@ -332,7 +335,7 @@ func (in *Intake) submitGroups(ctx context.Context, names []string) {
 }
 
 // nextTask builds a group's next task from its unassigned pods. It returns nil if no task can be formed yet.
-func (in *Intake) nextTask(name string, g *group) (*podTask, work.Spec) {
+func (in *Intake) nextTask(ctx context.Context, name string, g *group) (*podTask, work.Spec) {
 	size := in.nextSize(name, g)
 	isVacating := func(k *podTask) bool { return in.Pods.HasTerminatingPod(k.TaskPods) }
 	if size == 0 || g.Gang.Size > 1 && slices.ContainsFunc(g.tasks, isVacating) {
@@ -361,6 +364,12 @@ func (in *Intake) nextTask(name string, g *group) (*podTask, work.Spec) {
 		}, pods),
 		requestInputs: inputs,
 		submitted:     time.Now(),
+	}
+	if !s.Hold {
+		task.obstacle = in.obstacleOfNewTask(ctx, g, pods)
+	}
+	if task.obstacle != "" {
+		s.Begin = work.TimeOf(time.Now().Add(holdDelay))
 	}
 	g.unassigned = g.unassigned[len(pods):]
 	return task, s
@@ -439,7 +448,7 @@ func (in *Intake) fillVacancies(ctx context.Context, g *group) {
 	}
 	for _, task := range complete {
 		in.refreshRequest(ctx, g.Gang, task)
-		if in.q.Hold(ctx, task.Task, false /* hold */) == nil || !task.Queued { // Release the hold.
+		if in.release(ctx, g, task) == nil || !task.Queued {
 			task.incompleteSince = time.Time{}
 			task.heldByIntake = false
 		}

@@ -39,8 +39,8 @@ type podTask struct {
 	warnedEpoch     uint32    // the last attempt that was told that it borrows
 	submitted       time.Time // zero if it was recovered from the journal
 
-	expectsPods   bool   // its job has just been resumed, so it is neither held nor ended for lack of pods
-	quotaShortage string // why it is held for a ResourceQuota, or ""
+	expectsPods bool   // its job has just been resumed, so it is neither held nor ended for lack of pods
+	obstacle    string // why it is held although it has all its pods, or ""; see holds.go
 
 	requestInputs inventory.RequestInputs // detects that the resource request is stale
 

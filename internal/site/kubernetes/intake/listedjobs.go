@@ -171,6 +171,9 @@ func (in *Intake) resumeForKueue(ctx context.Context, x *listedJob) {
 	}
 	owner, err := in.Owners.Read(ctx, w)
 	switch {
+	case err == nil && owner.IsMalformed():
+		in.staysSuspended[m.UID] = owner.Metadata.Generation
+		in.warn(owner.Reference(), "stays suspended, because gpupool cannot read its spec: resume it yourself")
 	case err != nil, !owner.IsSuspended(), owner.ResumeField() != nil:
 	case owner.Metadata.Generation == 1 && owner.SuspendField() != nil:
 		if err = in.Evictor.PatchOwner(ctx, w.Path, owner.UnmarkedPatch(false /* suspend */)); err == nil {

@@ -73,7 +73,7 @@ func (in *Intake) resumePlaced(ctx context.Context, job *waitingJob) {
 func (in *Intake) giveBackGPUs(ctx context.Context, job *waitingJob, task *podTask, why string) {
 	in.q.StartOverdue(ctx, site.Overdue{Task: task.Task, Epoch: task.Epoch, Reason: why, EvenIfQueueEmpty: true})
 	in.Pods.GiveUpFirstPods(task.TaskPods, why)
-	task.quotaShortage, task.explainedAt = "", time.Time{}
+	task.obstacle, task.explainedAt = "", time.Time{}
 	in.warn(job.Ref, "has given back its GPUs, and is queued again: "+why)
 }
 
@@ -94,7 +94,7 @@ func (in *Intake) resume(ctx context.Context, job *waitingJob) error {
 	for _, g := range job.groups {
 		for _, task := range g.tasks {
 			_, hadPods := in.Pods.GatedPodsOf(task.TaskPods)
-			task.expectsPods = hadPods && task.quotaShortage == ""
+			task.expectsPods = hadPods && task.obstacle == ""
 		}
 	}
 	in.resumed[job.UID] = job
@@ -130,8 +130,8 @@ func (in *Intake) dropStandIns(job *waitingJob) {
 	for _, g := range in.groupsOf(job.standIns) {
 		for _, task := range g.tasks {
 			in.Pods.VacateUngated(task.TaskPods)
-			if task.quotaShortage != "" { // It stays on hold until it has pods.
-				task.quotaShortage, task.heldByIntake, task.incompleteSince = "", true, time.Now()
+			if task.obstacle != "" { // It stays on hold until it has pods.
+				task.obstacle, task.heldByIntake, task.incompleteSince = "", true, time.Now()
 			}
 		}
 	}
@@ -197,7 +197,8 @@ func (in *Intake) endResumption(ctx context.Context, job *waitingJob, hasAllPods
 			task.expectsPods = false
 		}
 	}
-	if job.arrived > 0 { // From here on, its real pods say what it needs.
+	// Once it has real pods, they say what it needs. They do not arrive here if its namespace is no longer managed.
+	if job.arrived > 0 || !in.Pods.IsManaged(job.Ref.Namespace) || in.hasStartedPod(ctx, job.Workload) {
 		return
 	}
 	if owner, err := in.Owners.Read(ctx, job.Workload); err == nil && owner.Metadata.Generation == job.stored.Generation+1 {

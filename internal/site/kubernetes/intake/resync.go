@@ -90,14 +90,19 @@ func (in *Intake) detectMissedDeletions(ctx context.Context) {
 	}
 }
 
+// liveTasks indexes the scheduler's adopted tasks, which are those whose pods were created by other controllers.
+func (in *Intake) liveTasks() map[work.TaskID]site.Adopted {
+	all := map[work.TaskID]site.Adopted{}
+	for _, a := range in.q.Adopted() {
+		all[a.Task] = a
+	}
+	return all
+}
+
 // reconcileGroups compares pods with tasks. A pod without a task is queued. A task without its pods waits for
 // them, or ends.
 func (in *Intake) reconcileGroups(ctx context.Context, groups []string) {
-	// Index the scheduler's adopted tasks, which are those whose pods were created by other controllers.
-	liveTasks := map[work.TaskID]site.Adopted{}
-	for _, a := range in.q.Adopted() {
-		liveTasks[a.Task] = a
-	}
+	liveTasks := in.liveTasks()
 
 	// A suspended job has no pods. If its task has ended too, no event will ever resume it.
 	for _, task := range in.Evictor.SuspendedTasks() {
@@ -127,6 +132,7 @@ func (in *Intake) reconcileGroups(ctx context.Context, groups []string) {
 			in.Pods.Update(k.TaskPods, latest)
 			switch {
 			case k.expectsPods: // endResumptions bounds that wait.
+			case latest.Queued && in.holdForLabels(ctx, g, k):
 			case latest.Queued:
 				in.refreshRequest(ctx, g.Gang, k)
 				in.reconcileQueuedTask(ctx, g, k)

@@ -58,7 +58,7 @@ func (in *Intake) syncSuspensions(ctx context.Context) {
 		return
 	}
 	if in.refreshRooms(ctx) {
-		in.syncQuotaHolds(ctx)
+		in.syncQuotaQueues(ctx)
 	}
 	in.suspendHarmedJobs(ctx)
 }

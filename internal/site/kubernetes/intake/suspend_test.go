@@ -3,7 +3,9 @@ package intake
 import (
 	"encoding/json"
 	"fmt"
+	"maps"
 	"net/http"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -153,6 +155,7 @@ func TestSuspendedJob(t *testing.T) {
 		f.expect()
 	})
 	scenario(t, "gives its GPUs back if no pod comes", jobWith(deadline), func(f *fixture) {
+		f.Pods.SetManaged(map[string]bool{"team": true})
 		f.suspendWith("old")
 		got := f.place()
 		f.expectWrites(resumptionOf)
@@ -163,6 +166,19 @@ func TestSuspendedJob(t *testing.T) {
 		f.expectWrites(patchOfJob)
 		unittest.Contains(f.t, "the patch", f.api.Body(patchOfJob), `"suspend":true`)
 	})
+	for name, isManaged := range map[string]bool{"its namespace has left": false, "its new pod was not gated": true} {
+		scenario(t, "is not suspended again if "+name, jobWith(deadline), func(f *fixture) {
+			f.Pods.SetManaged(map[string]bool{"team": isManaged})
+			f.suspendWith("old")
+			kubetest.Must(f.t, f.resume(f.t.Context(), slices.Collect(maps.Values(f.suspended))[0]))
+			f.expectWrites(resumptionOf)
+			if f.applyPatch(2); isManaged {
+				f.observe(f.pod("new").RunningOn("n"))
+			}
+			f.tickAfter(podsWait)
+			f.expectWrites("")
+		})
+	}
 	scenario(t, "is held while its quota is full", jobWith(deadline), func(f *fixture) {
 		f.suspendWith("old")
 		for left, want := range []string{"hold true", "hold false"} {

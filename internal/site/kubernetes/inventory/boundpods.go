@@ -73,31 +73,39 @@ func (inv *Inventory) freeGPUs(n *node, resource corev1.ResourceName) int {
 	return free
 }
 
+// FitsNow reports whether the nodes have enough free for some pods that are like the first.
+func (inv *Inventory) FitsNow(pods []*corev1.Pod) bool {
+	return inv.countFitting(pods[0], false /* afterJobs */) >= len(pods)
+}
+
 // FitsPartially reports whether only a part of a gang of identical pods would fit, even after all GPU pods that
 // run to completion have ended.
 func (inv *Inventory) FitsPartially(p *corev1.Pod, pods int) bool {
+	// The fit is partial if some pods fit, but not all. If none fits, one may still start by preempting pods without
+	// GPUs.
+	podsThatFit := inv.countFitting(p, true /* afterJobs */)
+	return podsThatFit < pods && (podsThatFit > 0 || inv.NodeForPreemption(p) != "")
+}
+
+// countFitting counts the copies of a pod that fit now, or once all GPU pods that run to completion have ended.
+func (inv *Inventory) countFitting(p *corev1.Pod, afterJobs bool) (pods int) {
 	// Only returns zero values unless the pod requests exactly one kind of GPU resource.
 	resource, gpusPerPod := podinfo.GPUsOf(p).Only()
 	needs := podinfo.HostRequestsOf(p)
-
-	podsThatFit := 0
 	inv.forEachCandidateNode(p, func(n *node) {
 		gpus := inv.freeGPUs(n, resource)
 		free, _ := inv.freeCPUAndMemory(n)
 		for _, r := range inv.boundPods[n.Name] { // map order is irrelevant: sums
-			if r.gpus != nil && !podinfo.RunsIndefinitely(r.pod) {
+			if afterJobs && r.gpus != nil && !podinfo.RunsIndefinitely(r.pod) {
 				gpus += r.gpus[resource]
 				free.CPUMilli += r.CPUMilli
 				free.MemoryBytes += r.MemoryBytes
 			}
 		}
-		podsThatFit += min(gpus/max(gpusPerPod, 1), int(free.CPUMilli/max(needs.CPUMilli, 1)),
+		pods += min(gpus/max(gpusPerPod, 1), int(free.CPUMilli/max(needs.CPUMilli, 1)),
 			int(free.MemoryBytes/max(needs.MemoryBytes, 1)))
 	})
-
-	// The fit is partial if some pods fit, but not all. If none fits, one may still start by preempting pods without
-	// GPUs.
-	return podsThatFit < pods && (podsThatFit > 0 || inv.NodeForPreemption(p) != "")
+	return pods
 }
 
 // NodeForPreemption returns a node that has enough free GPUs for p, and enough CPU and memory once kube-scheduler

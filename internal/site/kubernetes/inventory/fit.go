@@ -39,6 +39,8 @@ type Eligibility struct {
 	All   bool     // every node with that kind of GPU matches; Names is then nil
 	Names []string // sorted, and shared between pods
 	Key   string   // the same for pods with the same constraints
+
+	lacksLabels bool // a node would match, but has lost its GPU labels
 }
 
 // maxEligibilities bounds the cache of EligibleNodes.
@@ -73,12 +75,14 @@ func (inv *Inventory) EligibleNodes(p *corev1.Pod, usesClaims bool) Eligibility 
 		wholeGPUsByLimit := !usesClaims && requested == podinfo.ResourceGPU
 		usable := (usesClaims == isDRANode) || wholeGPUsByLimit
 		usable = usable && !inv.isExcluded(n.Node, p.Spec.Tolerations) && !avoided.contain(n)
-		if fits, err := selector.Match(n.described); err == nil && fits && usable &&
-			insufficientResource(other, n.Node, nil) == "" && inv.volumes.reachableFrom(localVolumes, n.Node) {
+		usable = usable && insufficientResource(other, n.Node, nil) == "" && inv.volumes.reachableFrom(localVolumes, n.Node)
+		if matches, _ := selector.Match(n.Node); matches && usable { // A malformed selector matches nothing.
 			e.Names = append(e.Names, name)
-		} else {
-			e.All = false
+			continue
 		}
+		e.All = false
+		matched, _ := selector.Match(n.described)
+		e.lacksLabels = e.lacksLabels || matched && usable
 	}
 	slices.Sort(e.Names)
 	if e.All {
@@ -90,6 +94,18 @@ func (inv *Inventory) EligibleNodes(p *corev1.Pod, usesClaims bool) Eligibility 
 	}
 	inv.eligible[e.Key] = e
 	return e
+}
+
+// AwaitsLabels reports whether all nodes that a pod could use have lost the GPU labels that it selects.
+func (inv *Inventory) AwaitsLabels(p *corev1.Pod) bool {
+	inv.mu.Lock()
+	isRuledOut := len(inv.unlabelled) == 0
+	inv.mu.Unlock()
+	if isRuledOut {
+		return false
+	}
+	e := inv.EligibleNodes(p, false /* usesClaims */)
+	return e.lacksLabels && len(e.Names) == 0
 }
 
 // awaitsPlugin reports whether a node had a resource, and has no GPUs at all now, as after a restart of its

@@ -31,6 +31,7 @@ type Inventory struct {
 
 	mu                sync.Mutex
 	byName            map[string]*node
+	unlabelled        map[string]bool        // the nodes that have lost GPU labels
 	instanceTypes     map[string]gpu.Model   // the whole GPUs of each type that has had a node
 	migNodes          int                    // nodes with MIG instances
 	generation        int                    // counts the changes that can make other nodes eligible for a pod
@@ -55,6 +56,7 @@ func New(namespace string, tolerate []string, gpupoolChoosesDevices bool) *Inven
 		tolerate:              tolerate,
 		gpupoolChoosesDevices: gpupoolChoosesDevices,
 		byName:                map[string]*node{},
+		unlabelled:            map[string]bool{},
 		instanceTypes:         map[string]gpu.Model{},
 		draPools:              map[string]*draPool{},
 		allocated:             map[string]map[string]*allocation{},
@@ -157,9 +159,13 @@ func (inv *Inventory) setNode(n *corev1.Node, gone bool) {
 	old := cmp.Or(inv.byName[n.Name], &node{Node: &corev1.Node{}})
 	updated := &node{Node: &corev1.Node{}}
 	delete(inv.byName, n.Name)
+	delete(inv.unlabelled, n.Name)
 	if !gone {
 		updated = nodeOf(withGPULabelsOf(old.described, n))
 		updated.Node = n
+		if updated.described != n {
+			inv.unlabelled[n.Name] = true
+		}
 		if inv.isExcluded(n, nil /* tolerations */) {
 			updated.host.Labels[gpu.LabelTainted] = "true"
 		}

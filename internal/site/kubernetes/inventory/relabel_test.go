@@ -31,7 +31,8 @@ func TestLostLabelsAreRemembered(t *testing.T) {
 		for _, labels := range []map[string]string{{podinfo.LabelProduct: product}, nil, nil} {
 			inv.UpdateNode(nodeWith("7", labels), false /* gone */)
 			unittest.Equal(t, "hosts", inv.Observe().Hosts, before)
-			unittest.Equal(t, "a pod that selects it stays queued for it", inv.EligibleNodes(p, false).allows("n"), true)
+			unittest.Equal(t, "a pod that selects it waits", inv.AwaitsLabels(p), labels == nil)
+			unittest.Equal(t, "that pod may preempt there", inv.EligibleNodes(p, false).allows("n"), labels != nil)
 			unittest.Equal(t, "that pod may start", inv.CheckFit(p, "n") == nil, labels != nil)
 		}
 		inv.UpdateNode(nodeWith("7", map[string]string{podinfo.LabelProduct: "Tesla-T4", labelMemory: "15360"}), false /* gone */)

@@ -102,6 +102,9 @@ func Decode(text []byte) (*Object, error) {
 // IsDeleted reports whether the object is gone, or is being deleted.
 func (o *Object) IsDeleted() bool { return o.gone || o.Metadata.DeletionTimestamp != nil }
 
+// IsMalformed reports whether it is of a known kind, but does not have that kind's schema.
+func (o *Object) IsMalformed() bool { return o.malformed }
+
 // Reference names it as the object of an event.
 func (o *Object) Reference() corev1.ObjectReference {
 	m := &o.Metadata
