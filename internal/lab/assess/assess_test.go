@@ -127,6 +127,29 @@ func TestForgottenNotebooksAreParked(t *testing.T) {
 	}
 }
 
+// After the gap, all pods arrive at once, and the notebooks are listed first.
+func TestGapCostsNoSaving(t *testing.T) {
+	const end = 24 * 60
+	for _, gap := range []int{0, 3} {
+		var b sampleFile
+		for i := range 16 {
+			for from, length := 0, 61+29*i; from < end; from += length {
+				pod, utilisation := fmt.Sprint("job", i, "-", from), 90.0
+				if i < 8 {
+					pod, utilisation = fmt.Sprint("nb", i), 0
+				}
+				to := min(from+length, end)
+				b.add(fmt.Sprint("g", 10+i), fmt.Sprint("n", i/8), h100, "a", pod, from, min(to, 700), utilisation, 70000)
+				b.add(fmt.Sprint("g", 10+i), fmt.Sprint("n", i/8), h100, "a", pod, max(from, 700+gap), to, utilisation, 70000)
+			}
+		}
+		r := b.assess(t, Defaults())
+		if got := r.strategy("parking").Conservative.GPUs; got > 10 || (r.Hours.NoData > 0) != (gap > 0) {
+			t.Errorf("with a gap of %d minutes: got %d GPUs for 8 busy ones, and %g hours without data", gap, got, r.Hours.NoData)
+		}
+	}
+}
+
 // An idle period shorter than --idle-for counts as busy.
 func TestShortIdle(t *testing.T) {
 	var b sampleFile

@@ -206,12 +206,19 @@ const (
 // read fetches the period in chunks, and adapts their size to the number of series and the server's limits.
 func (s *source) read(ctx context.Context) error {
 	size, limit := max(1, int(firstChunk/s.history.step)), maxPoints
+	pause := newBackOff()
 	for at := 0; at < s.history.stepCount; {
 		s.rows = map[rowKey]*row{}
 		end := min(at+min(size, limit), s.history.stepCount)
 		err := s.fetchChunk(ctx, at, end)
 		if isTooLong := errors.Is(err, errTooManySamples) || errors.Is(err, errTimedOut); isTooLong && end-at > 1 {
 			limit = (end - at) / 2 // It stays, since each further timeout would cost minutes.
+			if errors.Is(err, errTimedOut) {
+				select { // A proxy that is restarting reports timeouts at once, whatever the range.
+				case <-time.After(pause.NextBackOff()):
+				case <-ctx.Done():
+				}
+			}
 			continue
 		}
 		if err != nil {

@@ -153,14 +153,17 @@ func get[T any](ctx context.Context, p *prometheus, path string, q url.Values, m
 		p.addWarnings(x.Warnings)
 		return x.Data, err
 	}
-	wait := &backoff.ExponentialBackOff{
+	data, err := backoff.Retry(ctx, attempt, backoff.WithBackOff(newBackOff()), backoff.WithMaxTries(p.tries))
+	return data, cmp.Or(ctx.Err(), err)
+}
+
+func newBackOff() backoff.BackOff {
+	return &backoff.ExponentialBackOff{
 		InitialInterval:     200 * time.Millisecond,
 		RandomizationFactor: 0.5,
 		Multiplier:          2,
 		MaxInterval:         10 * time.Second,
 	}
-	data, err := backoff.Retry(ctx, attempt, backoff.WithBackOff(wait), backoff.WithMaxTries(p.tries))
-	return data, cmp.Or(ctx.Err(), err)
 }
 
 func (p *prometheus) addWarnings(warnings []string) {

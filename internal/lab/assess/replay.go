@@ -175,7 +175,16 @@ func (h *usageHistory) trace(p *pool, withSlices bool) (*workload.Trace, int) {
 		}
 		t.Tasks = append(t.Tasks, task)
 	}
-	slices.SortStableFunc(t.Tasks, func(a, b workload.Task) int { return cmp.Compare(a.Submit, b.Submit) })
+	// After a gap in the samples, all pods arrive at once. Busy ones go first, or they would wait for idle ones to be parked.
+	firstUse := func(x *workload.Task) time.Duration {
+		if x.AlwaysIdle {
+			return math.MaxInt64
+		}
+		return x.Requests[0].At
+	}
+	slices.SortStableFunc(t.Tasks, func(a, b workload.Task) int {
+		return cmp.Or(cmp.Compare(a.Submit, b.Submit), cmp.Compare(firstUse(&a), firstUse(&b)))
+	})
 	return t, len(pods)
 }
 

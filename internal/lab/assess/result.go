@@ -243,7 +243,9 @@ func (res *Result) addHours() {
 
 	res.Hours.Allocated = res.Hours.Idle + res.Hours.Busy + res.Hours.Unknown
 	res.Hours.All = history.hours(history.stepCount * len(history.boards))
-	res.Hours.NoData = max(0, res.Hours.All-known)
+	if missing := res.Hours.All - known; missing > 1e-9*res.Hours.All { // Less is a rounding error of the sum.
+		res.Hours.NoData = missing
+	}
 }
 
 func (res *Result) addIdleSpan(length time.Duration, hours float64) {
