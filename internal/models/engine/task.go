@@ -88,7 +88,7 @@ func (c *Client) ContextTokens(ctx context.Context) int {
 
 // ErrNoScoreTemplate says that a reranker would get its query and document without the prompt that it was trained with.
 var ErrNoScoreTemplate = errors.New("the original Qwen3-Reranker gives wrong scores without its template: add the flag --chat-template FILE, " +
-	"with examples/pooling/score/template/qwen3_reranker.jinja from vLLM's repository")
+	"with examples/pooling/score/template/qwen3_reranker.jinja from vLLM's repository, or qwen3_vl_reranker.jinja for Qwen3-VL")
 
 var originalReranker = lazyregexp.New(`is_original_qwen3_reranker\W+(?i:true)`)
 

@@ -67,7 +67,10 @@ func readCheckpoint(dir, format string, files []string) (Info, error) {
 	info.ContextTokens = cmp.Or(int(sentence.firstPositiveInt("max_seq_length")), info.ContextTokens)
 	modalities, _ := sentence["modality_config"].(map[string]any)
 	_, takesMessages := modalities["message"] // As get_sentence_transformers_chat_template_kwargs in vLLM 0.36 asks.
-	info.HasScoreTemplate = takesMessages && sentence["transformer_task"] == "sequence-classification"
+	if takesMessages && sentence["transformer_task"] == "sequence-classification" && exists(filepath.Join(dir, "modules.json")) {
+		library, _ := readOptionalObject(filepath.Join(dir, "config_sentence_transformers.json")) // vLLM ignores a damaged one too.
+		info.HasScoreTemplate = library.text("model_type") == "CrossEncoder"
+	}
 
 	var bytes int64
 	if format == PyTorch {

@@ -50,6 +50,8 @@ func TestDownloadedRerankerNeedsATemplateOnlyWhenNew(t *testing.T) {
 	unittest.Equal(t, "a stored one", checkDownloadedTemplate(&stored, prepared), nil)
 
 	config := `{"transformer_task": "sequence-classification", "modality_config": {"message": {}}}`
+	hubtest.WriteFile(t, filepath.Join(dir, "modules.json"), `[{}]`)
+	hubtest.WriteFile(t, filepath.Join(dir, "config_sentence_transformers.json"), `{"model_type": "CrossEncoder"}`)
 	for text, isRefused := range map[string]bool{config: false, strings.Replace(config, "message", "text", 1): true} {
 		hubtest.WriteFile(t, filepath.Join(dir, "sentence_bert_config.json"), text)
 		var err error
