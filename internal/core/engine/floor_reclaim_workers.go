@@ -128,7 +128,12 @@ func (pl *placer) workersInTheWay(t *Task, idle func(*Task, work.TaskID) bool) r
 		if pl.borrowsFrom(l, t) { // It is preempted once the workers have left.
 			return pl.now >= l.task.Backfill.Until
 		}
-		return pl.reclaimable(l) || l.task.IsModelWorker() && idle(t, l.Task) && !slices.Contains(p.Floor.PinnedWorkers, l.Task) &&
+		if !l.task.IsModelWorker() || pl.reclaimable(l) {
+			return pl.reclaimable(l)
+		}
+		// A leftover worker may never be idle, although its models need only the GPUs that the floor keeps.
+		isLeftover := slices.Contains(p.Floor.LeftoverWorkers, l.Task) && anyGPU(l.heldParts(), func(g int) bool { return !slices.Contains(pl.floorGPUs(p), g) })
+		return (isLeftover || idle(t, l.Task)) && !slices.Contains(p.Floor.PinnedWorkers, l.Task) &&
 			anyGPU(l.heldParts(), func(g int) bool { return !slices.Contains(kept, g) })
 	})
 	if !ok || pl.whyPlacementForbidden(t, plan.Parts).Code != "" {

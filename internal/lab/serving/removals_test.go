@@ -100,6 +100,38 @@ func TestRemovalsCatchAnUnfitWorker(t *testing.T) {
 	t.Error("no run reported a restart")
 }
 
+// The next model gets its first request after the removal, and cannot use the leftover worker.
+func TestLeftoverWorkerKeepsNoGPUsFromModels(t *testing.T) {
+	for name, x := range map[string]struct {
+		next, removed string
+		gpusBefore    int
+		hasOwnImage   bool
+	}{
+		"a wider model": {"70b4", "70b2", 2, false},
+		"another image": {"8b", "70b4", 4, true},
+	} {
+		d := h100(4, 950, Group{1, "embed", workload.Chat, 0.2, 1}, Group{1, x.next, workload.Chat, 0.05, 1}, Group{1, x.removed, workload.Chat, 0.05, 1})
+		traffic, c, err := d.Generate(1, 70*time.Minute)
+		unittest.Equal(t, "generating", err, nil)
+		traffic.Models[0].Pinned, c.HostGPUs = true, 4
+		traffic.Requests = slices.DeleteFunc(traffic.Requests, func(r workload.LLMRequest) bool {
+			return r.Model == 1 && r.At < removalAt+5*time.Minute || r.Model == 2 && r.At > removalAt-10*time.Minute
+		})
+		op := newOperator(traffic, 4, c, teamObjectives)
+		op.setHosts(x.gpusBefore)
+		removed := &op.models[2] // It is removed before the next one is added, so it never knows that class.
+		removed.FallbackClasses = nil
+		removed.history = removed.history.Amend(1, removed.Model)
+		op.publish()
+		if x.hasOwnImage {
+			op.change(1, "image")
+		}
+		op.after(removalAt, op.removeLast)
+		op.after(removalAt+time.Minute, func() { op.setHosts(4) })
+		unittest.Equal(t, name+": failed requests", op.run().Failed, 0)
+	}
+}
+
 // The pin needs one of the four GPUs that the removed model's worker has.
 func TestLeftoverWorkerKeepsNoGPUsFromOthers(t *testing.T) {
 	for name, x := range map[string]struct {
@@ -107,17 +139,20 @@ func TestLeftoverWorkerKeepsNoGPUsFromOthers(t *testing.T) {
 		hosts        int   // of four GPUs, once the model is removed
 		jobs         []int // their GPUs
 		wantHeld     int
+		isNeverQuiet bool
 	}{
-		"nobody wants them":         {false, 1, nil, 4},
-		"a job fits beside it":      {false, 2, []int{4}, 4},
-		"a job needs them":          {false, 1, []int{3}, 1},
-		"a second job needs them":   {false, 2, []int{4, 3}, 1},
-		"they are rented for a pin": {true, 2, nil, 1},
+		"nobody wants them":         {false, 1, nil, 4, false},
+		"a job fits beside it":      {false, 2, []int{4}, 4, false},
+		"a job needs them":          {false, 1, []int{3}, 1, false},
+		"beside steady requests":    {false, 1, []int{3}, 1, true},
+		"a second job needs them":   {false, 2, []int{4, 3}, 1, false},
+		"they are rented for a pin": {true, 2, nil, 1, false},
 	} {
 		traffic, c := besideWideModel(1, 4, 1, 0, "70b4")
-		traffic.Requests = slices.DeleteFunc(traffic.Requests, func(r workload.LLMRequest) bool { // The pin has a quiet time.
-			return r.At > removalAt && r.At < removalAt+30*time.Minute
+		traffic.Requests = slices.DeleteFunc(traffic.Requests, func(r workload.LLMRequest) bool {
+			return !x.isNeverQuiet && r.At > removalAt && r.At < removalAt+30*time.Minute
 		})
+		traffic.Models[0].Pinned = !x.isNeverQuiet // An idle pin gives way within seconds, but any other model only after minutes.
 		c.Autoscaled = x.isAutoscaled
 		op := newOperator(traffic, 4, c, teamObjectives)
 		op.jobLength = func(*work.Spec) time.Duration { return 2 * time.Hour }

@@ -71,7 +71,7 @@ func (s *planner) awaitsPinnedWorker(old *engine) bool {
 	isOthersPin := func(e *engine) bool { return e.model.current != m && e.staysAwake() && e.canStay() }
 	mayGiveRoom := func(w *worker) bool {
 		// A wider worker takes the pins along; see pin_recall.go.
-		canBeReplaced := !w.hasEngine(isOthersPin) || slices.Contains(w.class.fallbackClasses, m.class.Name)
+		canBeReplaced := !w.hasEngine(isOthersPin) || w.modelsCanMoveTo(m.class) || w.canSpareWorkerOf(m.class)
 		return w.class.pool == m.class.pool && (w.canRun(m) || canBeReplaced)
 	}
 	if old.worker.Cordoned || old.worker.class.pool != m.class.pool || slices.ContainsFunc(s.workers, mayGiveRoom) {

@@ -165,7 +165,7 @@ func (p *pinPlan) newWorkerPlaces(c *class, isRefused bool) (all []layout.Place)
 		case w == nil:
 			free[g.host] = append(free[g.host], i)
 		case w.Cordoned || c.runsOn(w) || !w.hasGPUFor(c):
-		case !w.hasPinned() || slices.Contains(w.class.fallbackClasses, c.Name):
+		case !w.hasPinned() || w.modelsCanMoveTo(c) || w.hasSpareGPU(i-p.firstGPU[w]):
 			held[g.host] = append(held[g.host], i)
 		}
 	}

@@ -65,7 +65,7 @@ func (s *Scheduler) advanceDisplacement() {
 
 // mayGoOn reports whether a displacement's class still needs GPUs and waits for them, and no pin has come in its way.
 func (s *Scheduler) mayGoOn(d *displacement) bool {
-	isKept := func(w *worker) bool { return w.keepsPin() && w.isKeptFrom(d.class) }
+	isKept := func(w *worker) bool { return w.keepsPin() && w.isKeptFrom(d.class) && !w.canSpareWorkerOf(d.class) }
 	return d.class.awaitingGPUsSince != 0 && s.isActive(d.class) && !slices.ContainsFunc(d.victims, isKept)
 }
 
@@ -131,21 +131,20 @@ func (s *Scheduler) chooseWorkersToDrain(needy *class) (best []*worker) {
 			return true
 		}
 
-		if w.pinsAwait(needy) {
+		if w.pinsAwait(needy) || w.canSpareWorkerOf(needy) {
 			return false
 		}
 		if w.isKeptFrom(needy) {
 			return true
 		}
 		// A worker whose models can move to needy's workers may be drained even while they are in use.
-		modelsCanMove := slices.Contains(w.class.fallbackClasses, needy.Name)
-		if modelsCanMove && (needy.hasUnplaceableModel || needy.widens) {
+		if w.modelsCanMoveTo(needy) && (needy.hasUnplaceableModel || needy.widens) {
 			return false
 		}
 
 		// Any other worker is spared if it has a pinned model or has not served its minimum time. If needy is only
 		// slow, it is also spared while it is busy or has the last replica of a model in use.
-		return w.hasPinned() || !s.servedMinTime(w) ||
+		return w.isHeldByPins() || !s.servedMinTime(w) ||
 			!needy.hasUnplaceableModel && (w.busy() || w.hasEngine(isLastReplicaInUse(s.now)))
 	})
 
