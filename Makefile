@@ -135,7 +135,7 @@ test-all: ## run every test target and summarise; resumable (hours)
 	@./scripts/test-all.sh $(TARGETS)
 
 .PHONY: check-headline
-check-headline: setup ## compare model serving with its simulation (80 min on an idle machine)
+check-headline: setup ## compare model serving with its simulation (95 min on an idle machine)
 	@GPUPOOL_TARGET=check-headline go test -count 1 -timeout 2h -v -run '^TestHeadline' ./test/e2e/models
 
 .PHONY: check-scoreboard
