@@ -93,6 +93,10 @@ var reportWithLimit = strings.Replace(reportWithRemedies, `"main_free_mib":9`, `
 // Or the path that a start waits for.
 var reportWithPath = strings.Replace(reportWithLimit, `"stalled":true`, `"stalled":true,"waits_for":"/p"`, 1)
 
+func withSampler(message string) string {
+	return strings.ReplaceAll(message, `"backend":"b"`, `"backend":"b","sampler_only":true`)
+}
+
 func TestEncodedForm(t *testing.T) {
 	for _, c := range []struct {
 		line    string
@@ -108,8 +112,9 @@ func TestEncodedForm(t *testing.T) {
 		{wantWithKind, &DesiredState{}, false}, {reportWithKind, &Report{}, false},
 		{wantWithLoader, &DesiredState{}, false}, {reportWithLoader, &Report{}, false},
 		{wantWithPauses, &DesiredState{}, false}, {reportWithPauses, &Report{}, false},
-		{wantWithRemedies, &DesiredState{}, true}, {reportWithRemedies, &Report{}, false}, {reportWithLimit, &Report{}, false},
-		{reportWithPath, &Report{}, true},
+		{wantWithRemedies, &DesiredState{}, false}, {reportWithRemedies, &Report{}, false}, {reportWithLimit, &Report{}, false},
+		{reportWithPath, &Report{}, false},
+		{withSampler(wantWithRemedies), &DesiredState{}, true}, {withSampler(reportWithPath), &Report{}, true},
 		{`{"usage":"m","kv":0.5,"waiting":1,"queries":3,"hits":2}`, &Usage{}, true},
 	} {
 		if err := json.Unmarshal([]byte(c.line), c.message); err != nil {
