@@ -50,6 +50,7 @@ if [[ -n $short ]]; then toolexec="\"$PWD/scripts/link-cache.sh\" \"$PWD/bin/tes
 skip=${GPUPOOL_TEST_SKIP:-}
 skip_others=$skip
 if [[ -n ${GPUPOOL_TEST_PASSED:-} ]]; then skip_others="${skip:+$skip|}^($GPUPOOL_TEST_PASSED)\$"; fi
+unset GPUPOOL_TEST_PASSED # It is long, and tasks inherit the tests' environment.
 export short atonce toolexec race watched others simulations skip skip_others
 
 # All suites share one binary. A suite that runs alone builds it itself, in the same way (test/harness).
@@ -71,6 +72,7 @@ code=0
 go tool -modfile=tools/go.mod gotestsum --format pkgname --format-hide-empty-pkg --hide-summary skipped --jsonfile "$log" --raw-command -- bash -c '
   code=0
   later=$(mktemp)
+  export -n skip_others
   [[ -z $simulations ]] || nice -n 19 go test -json -count 1 -vet=off -timeout 80m -skip "$skip_others" $simulations >"$later" &
   [[ -z $watched ]] || go test -json -count 1 -vet=off -timeout 30m -skip "$skip" $race $watched || code=1
   [[ -z $others ]] || go test -json -count 1 -vet=off -timeout 60m -parallel 4 -skip "$skip_others" -toolexec "$toolexec" $short $atonce $others || code=1

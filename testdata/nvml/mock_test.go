@@ -383,7 +383,8 @@ func TestRealProcessesAreFound(t *testing.T) {
 	gi, ci := m.carve(m.gpu(0), 9, 0)
 	run := func(id string) *exec.Cmd {
 		cmd := exec.Command("cat")
-		cmd.Env = append(os.Environ(), "CUDA_VISIBLE_DEVICES="+id)
+		long := strings.Repeat("x", 100_000) // An environment may be of any size.
+		cmd.Env = append(os.Environ(), "A="+long, "B="+long, "CUDA_VISIBLE_DEVICES="+id)
 		in, err := cmd.StdinPipe()
 		if err == nil {
 			err = cmd.Start()

@@ -436,14 +436,18 @@ nvmlReturn_t nvmlShutdown(void) {
 
 /* --- processes --- */
 
-/* visible tells whether an environment (words ended by 0) names a device. */
-static int visible(const char *env, size_t n, const char *uuid) {
-	for (size_t i = 0; i < n; i += strnlen(env + i, n - i) + 1) {
-		const char *v = env + i;
-		if (!strncmp(v, "CUDA_VISIBLE_DEVICES=", 21) || !strncmp(v, "NVIDIA_VISIBLE_DEVICES=", 23))
-			if (strstr(v, uuid)) return 1;
-	}
-	return 0;
+/* read_devices joins the values of the variables that name devices. It returns 0 if the environment cannot be read. */
+static int read_devices(const char *path, char *out, size_t size) {
+	FILE *f = fopen(path, "re");
+	if (!f) return 0;
+	char *entry = NULL;
+	*out = 0;
+	for (size_t capacity = 0; getdelim(&entry, &capacity, 0, f) > 0;)
+		if (!strncmp(entry, "CUDA_VISIBLE_DEVICES=", 21) || !strncmp(entry, "NVIDIA_VISIBLE_DEVICES=", 23))
+			snprintf(out + strlen(out), size - strlen(out), "%s ", entry);
+	free(entry);
+	fclose(f);
+	return 1;
 }
 
 /* checkpointed tells whether the CUDA mock (testdata/cuda) has moved a process's memory to the host. The driver then releases
@@ -462,7 +466,7 @@ static int checkpointed(unsigned pid) {
 
 /* scan adds the real processes whose environment gives them a device of this GPU. */
 static unsigned scan(unsigned gpu, struct proc out[], unsigned n) {
-	static char env[1 << 17]; /* under the lock */
+	static char devices[1 << 14]; /* under the lock */
 	struct dirent *e;
 	DIR *d = opendir("/proc");
 	if (!d) return n;
@@ -470,23 +474,18 @@ static unsigned scan(unsigned gpu, struct proc out[], unsigned n) {
 		char path[64];
 		if (!isdigit((unsigned char)*e->d_name)) continue;
 		snprintf(path, sizeof path, "/proc/%.20s/environ", e->d_name);
-		int file = open(path, O_RDONLY | O_CLOEXEC);
-		if (file < 0) continue;
-		size_t size = 0;
-		for (ssize_t got; size < sizeof env - 1 && (got = read(file, env + size, sizeof env - 1 - size)) > 0;) size += (size_t)got;
-		close(file);
-		env[size] = 0;
+		if (!read_devices(path, devices, sizeof devices)) continue;
 		unsigned pid = (unsigned)atoi(e->d_name);
 		if (checkpointed(pid)) continue;
 		char uuid[64];
 		uuid_of((struct place){gpu, NONE, NONE}, uuid);
-		if (!state->gpu[gpu].mig && visible(env, size, uuid)) out[n++] = (struct proc){pid, gpu, NONE, NONE, 512, 0, 0};
+		if (!state->gpu[gpu].mig && strstr(devices, uuid)) out[n++] = (struct proc){pid, gpu, NONE, NONE, 512, 0, 0};
 		for (unsigned gi = 0; state->gpu[gpu].mig && gi < MAX_GIS; gi++)
 			for (unsigned ci = 0; ci < MAX_CIS && n < MAX_PROCS; ci++) {
 				struct place p = {gpu, gi, ci};
 				if (!exists(p)) continue;
 				uuid_of(p, uuid);
-				if (visible(env, size, uuid)) out[n++] = (struct proc){pid, gpu, gi, ci, 512, 0, 0};
+				if (strstr(devices, uuid)) out[n++] = (struct proc){pid, gpu, gi, ci, 512, 0, 0};
 			}
 	}
 	closedir(d);
