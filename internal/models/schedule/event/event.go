@@ -195,6 +195,8 @@ type (
 		// IsLoadCommand marks an operator's request to load the model. It ends any backoff, waits for as long as a
 		// start may take, and is refused at the first failure.
 		IsLoadCommand bool
+		// KeepsBackoff marks a load command that no operator gave, so the model's failures still count.
+		KeepsBackoff bool
 
 		Unstreamed bool // its client waits for the whole response, so it is never shed
 		Backlog    bool // it is part of a batch; see request_backlog.go
