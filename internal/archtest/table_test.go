@@ -45,6 +45,7 @@ var table = []row{
 	{"models/schedule", "core/work models/cost models/layout models/slo models/phase models/schedule", "decides, and so is as pure as the core"},
 	{"models/layout", "models/cost", "the planner is a pure function"},
 	{"models/control", "core/work models/phase models/layout models/schedule", "the server and the simulator both run it"},
+	{"models/selector", "core/work models/schedule", "the server and the simulator both run it"},
 	{"models/revision", "core/work", "the server and the simulator both run it"},
 	{"models/phase", "core/work", "state lies below the policies"},
 	{"models/schedule/ledger", "", "state lies below the policies"},
@@ -101,7 +102,7 @@ func layerOf(pkg string) int {
 // isCore reports whether the package decides, and so must be pure.
 func isCore(pkg string) bool {
 	return below(pkg, "core") || below(pkg, "models/schedule") || below(pkg, "models/cost") || pkg == "models/phase" || pkg == "models/control" ||
-		pkg == "models/layout" || pkg == "models/revision"
+		pkg == "models/layout" || pkg == "models/revision" || pkg == "models/selector"
 }
 
 // isSuite reports whether the package is made for tests (drivertest, podmantest): never for the product.
