@@ -7,6 +7,8 @@ const PreferShortTasks = "return=minimal"
 const (
 	// HeaderIncomplete is set if an answer lacks part of the period that was asked for. It says which, in English.
 	HeaderIncomplete = "Gpupool-Incomplete"
+	// HeaderModel names the target that answers a request to a selector. A stream lacks it if keep-alives came first.
+	HeaderModel = "Gpupool-Model"
 	// HeaderClockOffset is set by /healthz after the system clock was stepped. It is a duration such as -8h0m0s, by which
 	// the scheduler's clock is ahead.
 	HeaderClockOffset = "Gpupool-Clock-Offset"

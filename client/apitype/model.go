@@ -5,7 +5,7 @@ import (
 	"strings"
 )
 
-// ModelSpec defines a served model or a LoRA adapter. The configuration file uses the same fields.
+// ModelSpec defines a served model, a LoRA adapter or a selector. The configuration file uses the same fields.
 //
 // An engine is an inference server process, such as vLLM. Engines run inside a worker, which is a task that holds
 // GPUs. A model is awake (serving), asleep (its weights are in host memory) or cold (it has no engine).
@@ -14,7 +14,7 @@ type ModelSpec struct {
 	Engine  string   `json:"engine,omitempty" yaml:"engine,omitempty" doc:"Kind of engine, which decides how it is sized and put to sleep; detected from the command by default"`
 	Kind    string   `json:"kind,omitempty" yaml:"kind,omitempty" enum:"chat,completion,embedding,reranking" doc:"What it must answer. By default that is detected, and a new revision must answer what its predecessor did"`
 	Source  string   `json:"source,omitempty" yaml:"source,omitempty" format:"no-zero" maxLength:"4096" doc:"A Hugging Face ID or URL, or an absolute path that the engine sees. The server downloads it and chooses the command; command then holds only further flags"`
-	Command []string `json:"command" yaml:"command,omitempty" required:"false" format:"no-zero" maxItems:"4096" doc:"Starts the engine, which must listen on 127.0.0.1 at $PORT. An adapter has none" example:"[\"vllm\",\"serve\",\"Qwen/Qwen2.5-7B-Instruct\",\"--port\",\"$PORT\"]"`
+	Command []string `json:"command" yaml:"command,omitempty" required:"false" format:"no-zero" maxItems:"4096" doc:"Starts the engine, which must listen on 127.0.0.1 at $PORT. An adapter or a selector has none" example:"[\"vllm\",\"serve\",\"Qwen/Qwen2.5-7B-Instruct\",\"--port\",\"$PORT\"]"`
 	GPUs    string   `json:"gpus,omitempty" yaml:"gpus,omitempty" format:"gpus" maxLength:"256" doc:"A count, a fraction, a MIG profile or an amount of memory; by default the engine is sized from the model's files and shares a GPU" example:"20GiB"`
 	Pool    string   `json:"pool,omitempty" yaml:"pool,omitempty" maxLength:"128" doc:"Pool to run in; default: the first"`
 	Image   string   `json:"image,omitempty" yaml:"image,omitempty" format:"image" maxLength:"1024" doc:"Container image of the engine. If the server runs outside its Kubernetes cluster, it must contain gpupool at the same path"`
@@ -34,6 +34,10 @@ type ModelSpec struct {
 
 	Base    string `json:"base,omitempty" yaml:"base,omitempty" maxLength:"256" doc:"For a LoRA adapter: the model whose engines load it"`
 	Adapter string `json:"adapter,omitempty" yaml:"adapter,omitempty" format:"no-zero" maxLength:"4096" doc:"For a LoRA adapter: the absolute path of its PEFT directory or GGUF file"`
+
+	Targets  []string       `json:"targets,omitempty" yaml:"targets,omitempty" maxItems:"100" doc:"For a selector: the models, adapters or aliases that answer for it, best first; at most 8 together with split"`
+	Patience string         `json:"patience,omitempty" yaml:"patience,omitempty" format:"span-or-none" maxLength:"32" doc:"For a selector: how much longer a request may wait for a better target; default 5s. With none, it moves on only after a failure"`
+	Split    map[string]int `json:"split,omitempty" yaml:"split,omitempty" doc:"For a selector: models that go before its targets for a share of the conversations, in percent"`
 
 	Pinned    bool     `json:"pinned,omitempty" yaml:"pinned,omitempty" doc:"Keep it awake"`
 	Copies    int      `json:"copies,omitempty" yaml:"copies,omitempty" minimum:"0" maximum:"1000" doc:"Replicas that may be awake at a time; default: min_copies, or else 1"`
@@ -58,6 +62,8 @@ type ModelSpec struct {
 	SetParams   map[string]any            `json:"set_params,omitempty" yaml:"set_params,omitempty" doc:"Parameters to set in each JSON request, over the client's; a dot selects a nested key"`
 	Presets     map[string]map[string]any `json:"presets,omitempty" yaml:"presets,omitempty" doc:"More parameters to set, by the name or alias that the request uses"`
 
+	DefaultParams map[string]any `json:"default_params,omitempty" yaml:"default_params,omitempty" doc:"Parameters for each JSON request that lacks them; a dot selects a nested key"`
+
 	SourcePath string `json:"source_path,omitempty" yaml:"-" format:"no-zero" maxLength:"4096" doc:"Where the caller has put the files of source on the server's machine. The command is then chosen at once"`
 }
 
@@ -79,6 +85,10 @@ type Model struct {
 	Base    string       `json:"base,omitempty" doc:"For a LoRA adapter: its base model"`
 	Fit     *ModelFit    `json:"fit,omitempty" doc:"Expected memory needs of the model, and which models can share a GPU with it. Returned only to operators and admins, and not in lists"`
 	Fixed   bool         `json:"fixed,omitempty" doc:"It is defined in the configuration file, and changed there"`
+
+	Targets []string       `json:"targets,omitempty" doc:"For a selector: the targets that the caller may use, best first. It has the state of the readiest, and the kind and context of the first"`
+	Split   map[string]int `json:"split,omitempty" doc:"For a selector: the shares, in percent, of those models of its split that the caller may use"`
+	Choices []TargetCount  `json:"choices,omitempty" doc:"For a selector: where its requests went since the server started; a tenant sees only its own"`
 
 	Kind    string `json:"kind,omitempty" doc:"chat, completion, embedding, reranking or transcription; absent if unknown" example:"chat"`
 	Problem string `json:"problem,omitempty" doc:"Why its entry in the configuration file is not in effect; for operators and admins"`

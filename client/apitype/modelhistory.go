@@ -5,7 +5,7 @@ import "time"
 // ModelRequest is an entry of the request log. It holds no text of the prompt or the answer: Prompt and Answer are
 // their lengths in tokens.
 type ModelRequest struct {
-	ID      string    `json:"id,omitempty" doc:"Its X-Request-Id; only in the recent activity"`
+	ID      string    `json:"id,omitempty" doc:"The X-Request-Id of its response; absent if a release before 0.14.0 logged it"`
 	At      time.Time `json:"at" doc:"When it arrived"`
 	Model   string    `json:"model"`
 	Tenant  string    `json:"tenant"`
@@ -27,6 +27,9 @@ type ModelRequest struct {
 	Cached int `json:"cached_tokens,omitempty" doc:"The part of prompt_tokens that the engine reported as read from its prefix cache"`
 
 	Mistake bool `json:"mistake,omitempty" doc:"Its model rejected it through the client's fault, such as a prompt that is too long. Usage does not count it as failed"`
+
+	Selector string     `json:"selector,omitempty" doc:"The selector that the request named; model is then the one that it ended with"`
+	Skipped  ModelSkips `json:"skipped,omitempty" doc:"The selector's targets that were passed over or failed it"`
 }
 
 // ModelSpan is a time that an engine spent in one state.

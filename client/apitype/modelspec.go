@@ -28,9 +28,12 @@ const (
 // MayChat reports whether the model is of the kind chat, or of an unknown kind.
 func (m Model) MayChat() bool { return m.Kind == KindChat || m.Kind == "" }
 
-// CheckForm validates a spec without a server. It must describe either a model with an engine or a LoRA adapter,
+// CheckForm validates a spec without a server. It must describe a model with an engine, a LoRA adapter or a selector,
 // and its values must be well formed.
 func (s ModelSpec) CheckForm() error {
+	if s.IsSelector() || s.Patience != "" || len(s.Split) > 0 {
+		return cmp.Or(s.checkNames(), s.checkSelector())
+	}
 	if s.MinCopies > s.MaxCopies() {
 		return fmt.Errorf("expected min_copies to be at most copies (%d), got %d", s.MaxCopies(), s.MinCopies)
 	}
@@ -62,12 +65,11 @@ func (s ModelSpec) checkKind() error {
 	if s.Base == "" && s.Adapter == "" && (len(s.Command) > 0 || s.Source != "") {
 		return nil
 	}
-	adapterFields := []string{"name", "aliases", "tenants", "base", "adapter", "unlisted", "context_length", "strip_params", "set_params", "presets"}
-	// The difference from the zero spec lists the fields that are set.
-	engineFields := slices.DeleteFunc(s.Diff(ModelSpec{}), func(key string) bool { return slices.Contains(adapterFields, key) })
+	engineFields := s.fieldsOtherThan("name", "aliases", "tenants", "base", "adapter", "unlisted", "context_length",
+		"strip_params", "default_params", "set_params", "presets")
 	switch {
 	case s.Base == "" && s.Adapter == "":
-		return errors.New("expected the command that starts its engine, such as vllm serve … --port $PORT, or a base and an adapter; " +
+		return errors.New("expected the command that starts its engine, such as vllm serve … --port $PORT, or a base and an adapter, or targets; " +
 			"models add also takes a Hugging Face ID such as Qwen/Qwen3-8B, or a GGUF file")
 	case s.Base == "" || s.Adapter == "":
 		return errors.New("a LoRA adapter needs both its base model (--base) and its path (--adapter)")
@@ -77,6 +79,11 @@ func (s ModelSpec) checkKind() error {
 		return fmt.Errorf("an adapter runs in the engines of its base model, so set %s on %s", strings.Join(engineFields, ", "), s.Base)
 	}
 	return nil
+}
+
+// fieldsOtherThan returns the JSON keys of the fields that are set, apart from the given ones.
+func (s ModelSpec) fieldsOtherThan(keys ...string) []string {
+	return slices.DeleteFunc(s.Diff(ModelSpec{}), func(key string) bool { return slices.Contains(keys, key) })
 }
 
 func (s ModelSpec) checkEngine() error {
@@ -118,6 +125,7 @@ func (s ModelSpec) checkNodeSelector() error {
 
 func (s ModelSpec) checkParams() error {
 	keys := slices.AppendSeq(slices.Clone(s.StripParams), maps.Keys(s.SetParams))
+	keys = slices.AppendSeq(keys, maps.Keys(s.DefaultParams))
 	for _, name := range slices.Sorted(maps.Keys(s.Presets)) {
 		if name != s.Name && !slices.Contains(s.Aliases, name) {
 			return fmt.Errorf("preset %q is neither the model's name nor one of its aliases: add it as an alias, or remove the preset", name)

@@ -46,7 +46,7 @@ func Find(all []Model, name string) *Model {
 }
 
 // VisibleTo returns the set of models that a tenant may use. A LoRA adapter that lists no tenants inherits those of its
-// base model.
+// base model. A selector also needs a target that the tenant may use.
 func VisibleTo(tenant string, all []Model) map[string]bool {
 	visible := map[string]bool{}
 	for _, def := range all {
@@ -55,6 +55,12 @@ func VisibleTo(tenant string, all []Model) map[string]bool {
 	for _, def := range all {
 		if def.Base != "" && len(def.Tenants) == 0 && tenant != "" {
 			visible[def.Name] = visible[def.Base]
+		}
+	}
+	isUsable := func(target string) bool { return UsableTarget(all, visible, target) != nil }
+	for i := range all {
+		if def := &all[i]; def.IsSelector() && tenant != "" && !slices.ContainsFunc(def.Targets, isUsable) {
+			visible[def.Name] = false
 		}
 	}
 	return visible

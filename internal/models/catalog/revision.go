@@ -27,6 +27,7 @@ const (
 var liveFields = []string{
 	"aliases", "pinned", "copies", "min_copies", "tenants", "first_token", "next_token", "ttl", "start_timeout", "wait_timeout",
 	"stall_timeout", "unlisted", "context_length", "strip_params", "set_params", "presets", "unloads",
+	"default_params", "targets", "patience", "split",
 }
 
 // IsRevised reports whether a change of a field makes a new revision.
@@ -113,7 +114,7 @@ func (def *Model) Served() Model {
 // candidate's liveFields apply.
 func Revise(now work.Time, old *Model, candidate Model, cause string) (next Model, isNew bool) {
 	h := old.Revisions()
-	if old != nil && old.Base != candidate.Base { // An adapter cannot stand in for a model, or for one of another base.
+	if old != nil && !old.SameForm(&candidate.Definition) {
 		h = nil
 	}
 	next = candidate

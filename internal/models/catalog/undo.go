@@ -35,7 +35,7 @@ type Change struct {
 
 // NoteChange records how def differs from old, so that Undo can revert that. all holds the models before the change.
 func (def *Model) NoteChange(old *Model, all []Model) {
-	if old == nil || old.Base != def.Base { // Its history begins here.
+	if old == nil || !old.SameForm(&def.Definition) { // Its history begins here.
 		def.Changes = nil
 		return
 	}

@@ -30,7 +30,27 @@ func newCatalogue(all []Model) *Catalogue {
 	for _, m := range c.All { // A name wins over another model's alias.
 		c.byNameOrAlias[m.Name] = m
 	}
+	for i, m := range c.All {
+		if m.IsSelector() { // The caller's model may be in an earlier catalogue too.
+			c.All[i] = c.withTargets(*m)
+		}
+	}
 	return c
+}
+
+// withTargets returns a selector that is linked to its targets, and indexes it in place of the original.
+func (c *Catalogue) withTargets(m Model) *Model {
+	for _, name := range m.Targets {
+		if target := c.FindTarget(name, ""); target != nil {
+			m.targets = append(m.targets, target)
+		}
+	}
+	for _, name := range append([]string{m.Name}, m.Aliases...) {
+		if c.byNameOrAlias[name].Name == m.Name {
+			c.byNameOrAlias[name] = &m
+		}
+	}
+	return &m
 }
 
 // IsLoaded reports whether the model definitions are known yet. It says nothing about weights on GPUs.
@@ -42,6 +62,24 @@ func (c *Catalogue) Find(name, tenant string) *Model {
 		return m
 	}
 	return nil
+}
+
+// FindTarget is Find for the target of a selector, which is never another selector.
+func (c *Catalogue) FindTarget(name, tenant string) *Model {
+	if m := c.Find(name, tenant); m != nil && !m.IsSelector() {
+		return m
+	}
+	return nil
+}
+
+// FirstTarget returns the best of a selector's targets that the tenant may use, or the zero value.
+func (c *Catalogue) FirstTarget(selector *Model, tenant string) Target {
+	for _, name := range selector.Targets {
+		if m := c.FindTarget(name, tenant); m != nil {
+			return Target{name, m}
+		}
+	}
+	return Target{}
 }
 
 // SimilarNames suggests the names most like an unknown one, among those that the tenant may use.

@@ -21,6 +21,7 @@ import (
 	"github.com/gpupool/gpupool/internal/models/phase"
 	"github.com/gpupool/gpupool/internal/models/schedule"
 	"github.com/gpupool/gpupool/internal/models/schedule/event"
+	"github.com/gpupool/gpupool/internal/models/selector"
 	"github.com/gpupool/gpupool/internal/models/sizing"
 	"github.com/gpupool/gpupool/internal/models/worker/client"
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
@@ -125,6 +126,8 @@ type Endpoint struct {
 	began            time.Time // see now
 	steppedAt        work.Time // of the last step
 	loggedHandover   work.Handover
+	conversations    selector.Conversations
+	wishes           selector.Wishes
 
 	// By the name of a class.
 	classes         map[string]*Model   // one representative model
@@ -196,6 +199,8 @@ func (e *Endpoint) Run(ctx context.Context) {
 			e.logHandover()
 			e.refuseWithoutGPUs()
 			e.refuseShutOut()
+			e.moveQueued()
+			e.grantWish()
 			e.control.Poll()
 		}
 		e.flush()
@@ -270,6 +275,7 @@ func (e *Endpoint) ReplaceModels(all []Model) {
 				previous.AsAdapter() != m.AsAdapter()
 		})
 		maps.DeleteFunc(e.answers, func(name string, _ answers) bool { return c.byNameOrAlias[name] == nil })
+		e.dropWishes(c)
 		e.setModels(c.All)
 		for _, l := range e.workers { // map order is irrelevant: the iterations are independent
 			e.releaseIfUnused(l)
@@ -277,9 +283,9 @@ func (e *Endpoint) ReplaceModels(all []Model) {
 	})
 }
 
-// setModels gives the scheduler the base models, leaving out LoRA adapters.
+// setModels gives the scheduler the base models, leaving out LoRA adapters and selectors.
 func (e *Endpoint) setModels(all []*Model) {
-	all = slices.DeleteFunc(slices.Clone(all), func(m *Model) bool { return m.Base != "" || m.Unprepared })
+	all = slices.DeleteFunc(slices.Clone(all), func(m *Model) bool { return m.Base != "" || m.Unprepared || m.IsSelector() })
 	e.models, e.classes = map[string]*Model{}, map[string]*Model{}
 	for _, m := range all {
 		e.models[m.Name] = m

@@ -43,7 +43,13 @@ func (e *Endpoint) awaitLoad(ctx context.Context, t *Ticket) {
 
 // Unload stops a model's engines once their requests have finished, and returns without waiting.
 func (e *Endpoint) Unload(name string) {
-	e.runInLoopAndWait(func() { e.step(event.UnloadModel{Model: name}) })
+	e.runInLoopAndWait(func() {
+		e.wishes.Drop(func(target string) bool { // Only a new request may load it again.
+			m := e.Catalogue().FindTarget(target, "")
+			return m != nil && m.engineName() == name
+		})
+		e.step(event.UnloadModel{Model: name})
+	})
 }
 
 // Sleep puts a model's idle engines to sleep, and returns without waiting. Their next wake is checked.
@@ -87,8 +93,7 @@ func (t *Ticket) refuseStart(reason string) {
 }
 
 func (t *Ticket) refuse(err *work.Error) {
-	delete(t.e.tickets, t.arrival.Request)
-	t.e.step(event.RequestFinished{Request: t.arrival.Request})
+	t.withdraw()
 	t.respond(reply{err: err})
 }
 

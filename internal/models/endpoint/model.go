@@ -17,7 +17,8 @@ import (
 	"github.com/gpupool/gpupool/internal/site/people"
 )
 
-// Model is a model behind the endpoint: one with engines of its own, or a LoRA adapter of such a model.
+// Model is a model behind the endpoint: one with engines of its own, a LoRA adapter of such a model, or a selector, which
+// has only a ModelSpec.
 type Model struct {
 	// ModelSpec is the model's definition, with the defaults that the server has resolved: Engine is set, Command has
 	// the option for FP8, and an adapter has the tenants and the context length of its base. The methods schedulerModel
@@ -86,6 +87,7 @@ type Model struct {
 	AsksForCPU bool     // its command keeps a part of it off the GPUs
 
 	cachedModel *event.Model // schedulerModel's result, cached by Finalize
+	targets     []*Model     // those of a selector's Targets that its catalogue has
 }
 
 // AsAdapter is the adapter as its engines know it, or the zero value for a model with engines of its own.
@@ -99,9 +101,14 @@ func (m *Model) Finalize() {
 	m.cachedModel = new(m.schedulerModel())
 }
 
-// AllowsTenant reports whether a tenant may use the model. The tenant "" may use all.
+// AllowsTenant reports whether a tenant may use the model, and for a selector also one of its targets. The tenant "" may
+// use all.
 func (m *Model) AllowsTenant(tenant string) bool {
-	return tenant == "" || len(m.Tenants) == 0 || slices.Contains(m.Tenants, tenant)
+	if tenant == "" {
+		return true
+	}
+	isListed := len(m.Tenants) == 0 || slices.Contains(m.Tenants, tenant)
+	return isListed && (!m.IsSelector() || slices.ContainsFunc(m.targets, func(target *Model) bool { return target.AllowsTenant(tenant) }))
 }
 
 // IsPlainName reports whether a name is the model's own, or an alias that answers as that does.

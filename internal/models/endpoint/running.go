@@ -26,13 +26,18 @@ func (t *Ticket) runsOn(model string) bool {
 	return isOfModel && t.worker != nil && t.Sender.Cancel != nil
 }
 
+// runsFor reports whether a request to a selector is with an engine.
+func (t *Ticket) runsFor(selector string) bool {
+	return t.selection != nil && t.selection.Selector.Name == selector && t.worker != nil
+}
+
 // RunningRequests lists a model's running requests, the oldest first. A tenant of "" means all.
 func (e *Endpoint) RunningRequests(model, tenant string) []apitype.RunningRequest {
 	all := []apitype.RunningRequest{}
 	e.runInLoopAndWait(func() {
 		now := time.Now()
 		for _, t := range e.tickets { // map order is irrelevant: sorted below
-			if t.runsOn(model) && (tenant == "" || tenant == t.arrival.Tenant) {
+			if (t.runsOn(model) || t.runsFor(model)) && (tenant == "" || tenant == t.arrival.Tenant) {
 				all = append(all, apitype.RunningRequest{
 					ID: t.Sender.RequestID, Model: t.Model.Name, Tenant: t.arrival.Tenant, Key: t.arrival.Key, KeyName: t.Sender.KeyName,
 					AgeS: now.Sub(t.Sender.Arrived).Seconds(), Prompt: t.arrival.PromptTokens, Answer: int(t.tokens.Load()),

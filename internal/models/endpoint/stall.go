@@ -11,7 +11,8 @@ import (
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 )
 
-// watchInterval is how often the loop checks for stalled engines and for queued tasks that need an idle worker's GPUs.
+// watchInterval is how often the loop checks for stalled engines, for queued tasks that need an idle worker's GPUs, and
+// for what selectors have left waiting.
 const watchInterval = time.Second
 
 // outputEpoch is how often a worker is told of an engine's output. Three missed health checks span twice as long.

@@ -33,7 +33,9 @@ func (e *Endpoint) Statuses() (all map[string]apitype.Model, switches uint64) {
 			all[t.Model.Name] = s
 		}
 		for _, m := range e.Catalogue().All {
-			all[m.Name] = e.withState(m, all[m.Name])
+			if !m.IsSelector() {
+				all[m.Name] = e.withState(m, all[m.Name])
+			}
 		}
 	})
 	return all, switches

@@ -21,7 +21,7 @@ import (
 // that holds GPUs. Once that engine is awake (its weights are on the GPU), deliver lets WaitForEngine return. The owner
 // sends the request to the engine itself, and reports the tokens with Progress.
 type Ticket struct {
-	Model     *Model
+	Model     *Model // after Select, only the loop may read it
 	Sender    Sender // set before WaitForEngine; zero for a load command
 	Scope     string // likewise; see Scopes. It is "" for a request without a prompt.
 	e         *Endpoint
@@ -29,6 +29,7 @@ type Ticket struct {
 	reply     chan reply
 	buffering atomic.Bool
 	tokens    atomic.Int64 // reported by Progress
+	selection *selection   // nil unless the request is to a selector
 
 	progressed bool // the owner has called Progress since WaitForEngine
 
@@ -104,6 +105,9 @@ var ErrStopped = work.Unavailablef("the server is stopping: try again in a momen
 
 // queue submits the request to the scheduler, and discards any earlier dispatch. It runs in the loop.
 func (t *Ticket) queue() {
+	if t.selection != nil && !t.selectTarget() {
+		return
+	}
 	if m := t.e.models[t.arrival.Model]; m != nil && len(m.Secrets) > 0 && !t.e.hasEngine(m.Name) {
 		if _, err := m.SecretEnv(); err != nil { // Fail now, before another model is evicted for a start that cannot succeed.
 			t.e.failureByModel[m.Name] = err.Error()
@@ -198,10 +202,11 @@ func (e *Endpoint) hasEngine(model string) bool {
 func (t *Ticket) ShouldBuffer() bool { return t.buffering.Load() }
 
 // Finish reports that the engine has finished with the request.
-func (t *Ticket) Finish() {
-	t.e.runInLoop(func() {
-		t.releaseAdapter()
-		delete(t.e.tickets, t.arrival.Request)
-		t.e.step(event.RequestFinished{Request: t.arrival.Request})
-	})
+func (t *Ticket) Finish() { t.e.runInLoop(t.withdraw) }
+
+// withdraw takes the request from the scheduler. It runs in the loop.
+func (t *Ticket) withdraw() {
+	t.releaseAdapter()
+	delete(t.e.tickets, t.arrival.Request)
+	t.e.step(event.RequestFinished{Request: t.arrival.Request})
 }

@@ -32,6 +32,7 @@ const tokenInterval = 200 * time.Millisecond
 // route is a way to reach the mock engine: directly, or through a proxy that is process pid.
 type route struct {
 	name, url, token, model string
+	adminToken              string
 	pid                     int
 	client                  *http.Client // nil for the default
 }
@@ -254,12 +255,11 @@ func startGpupool(b *testing.B, name, program string, secure *tlsSetup) (direct,
 	key, err := api.MakeToken(b.Context(), apitype.TokenSpec{Role: "inference",
 		Limits: &apitype.TokenLimits{Models: []string{proxy.model}, RequestsPerMinute: 1e9, TokensPerMinute: 1e9}})
 	check(b, err)
-	admin := proxy.token
-	proxy.token = key.Token
+	proxy.adminToken, proxy.token = proxy.token, key.Token
 	b.Cleanup(func() { // Workers outlive their server.
 		for _, args := range [][]string{{"models", "remove", proxy.model}, {"cancel", "--wait", "1"}} {
 			cmd := exec.Command(program, args...)
-			cmd.Env = slices.Concat(env, []string{"GPUPOOL_SERVER=" + proxy.url, "GPUPOOL_TOKEN=" + admin})
+			cmd.Env = slices.Concat(env, []string{"GPUPOOL_SERVER=" + proxy.url, "GPUPOOL_TOKEN=" + proxy.adminToken})
 			_ = cmd.Run() // The removal may have ended the worker already.
 		}
 	})

@@ -53,6 +53,7 @@ type client struct {
 	mu         sync.Mutex
 	progress   sync.Cond // signalled after each write
 	headerSent bool
+	relayed    bool // it has been sent more than keep-alives
 	pos        position
 	unread     []byte
 	room       int  // bytes that can be written without blocking
@@ -108,6 +109,13 @@ func (c *client) stopKeepAlive() (begun bool) {
 	return c.headerSent
 }
 
+// hasRelayed reports whether any of an engine's response has been sent.
+func (c *client) hasRelayed() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.relayed
+}
+
 // begin sends the status and the engine's response header, once. Fields that the server has already set take
 // precedence, and the engine's cookie and CORS fields are dropped. The caller holds c.mu.
 func (c *client) begin(status int, header http.Header) {
@@ -147,7 +155,7 @@ func (c *client) send(resp *http.Response, piece []byte, pos position) error {
 	for (len(c.unread) > limit || (len(c.unread) > 0 && c.allUnread.Load() > maxTotalUnread)) && c.err == nil {
 		c.progress.Wait()
 	}
-	c.pos = pos
+	c.pos, c.relayed = pos, true
 	c.begin(resp.StatusCode, resp.Header)
 	c.enqueue(piece)
 	return c.err
@@ -218,7 +226,7 @@ func (c *client) sendDocument(resp *http.Response, body []byte) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	resp.Header.Set("Content-Length", strconv.Itoa(len(body)))
-	c.pos = notSSE
+	c.pos, c.relayed = notSSE, true
 	c.begin(resp.StatusCode, resp.Header)
 	c.err = c.write(body)
 }

@@ -13,6 +13,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/endpoint"
 	"github.com/gpupool/gpupool/internal/models/engine"
@@ -29,6 +30,7 @@ type exchange struct {
 	caller        Caller
 	admitted      *admission
 	model         *endpoint.Model // nil until the body is read, unless modelInPath is set
+	selection     *selection      // nil unless the request names a selector; model is then one of its targets
 	modelInPath   string          // the model's name, if the URL is /models/NAME/... or /upstream/NAME/...
 	path          string          // the escaped URL path to request from the engine
 	req           request
@@ -71,20 +73,15 @@ var errEngineLost = errors.New("the engine is gone")
 // proxy gets the request answered and fills in x.usage. It returns http.ErrAbortHandler if the response
 // is incomplete and has no way to say so, and endpoint.ErrStopped if the next leader has answered.
 func (x *exchange) proxy(w http.ResponseWriter, arrival event.RequestArrived) error {
-	m := x.model
-	x.usage = Usage{
-		Model:  m.Name,
-		Tenant: x.caller.Tenant,
-		Began:  arrivalTime(x.r.Context()),
-		stream: slo.Stream{TTFTLimit: m.TTFTLimit, ITLLimit: m.ITLLimit},
+	x.beginUsage(arrivalTime(x.r.Context()))
+	x.ticket = x.gateway.Endpoint.NewTicket(x.model, arrival)
+	if x.chooses() {
+		x.beginSelection(arrival.Backlog)
 	}
-	x.ticket = x.gateway.Endpoint.NewTicket(m, arrival)
 	x.client = newClient(w, x.r, &x.gateway.memory.unread)
 	defer x.client.close()
 	defer x.release() // in case of a panic
-	if x.req.stream && generatesText(x.path) {
-		x.client.keepAlive(x.ticket.HasEngine)
-	}
+	x.keepAlive()
 
 	err := x.answerUnlessEnded()
 	x.release()
@@ -92,6 +89,9 @@ func (x *exchange) proxy(w http.ResponseWriter, arrival event.RequestArrived) er
 		x.admitted.leaveLane()
 		x.passOn(w, successor)
 		return err
+	}
+	if x.chooses() {
+		x.noteSkips()
 	}
 	if err != nil {
 		err = x.fail(err)
@@ -107,11 +107,26 @@ func (x *exchange) proxy(w http.ResponseWriter, arrival event.RequestArrived) er
 	if u.PromptTokens == 0 && engineDidWork {
 		u.PromptTokens = arrival.PromptTokens
 		if u.Disconnected && !x.req.stream && generatesText(x.path) { // Assume that it generated at the pace of the SLO.
-			estimate := int(time.Since(u.Sent) / max(m.ITLLimit, time.Millisecond))
+			estimate := int(time.Since(u.Sent) / max(x.model.ITLLimit, time.Millisecond))
 			u.OutputTokens = min(estimate, cmp.Or(arrival.MaxTokens, x.reservedTokens))
 		}
 	}
 	return err
+}
+
+// beginUsage starts the request's record, for its present model.
+func (x *exchange) beginUsage(arrived time.Time) {
+	m := x.model
+	x.usage = Usage{Model: m.Name, Tenant: x.caller.Tenant, Began: arrived, stream: slo.Stream{TTFTLimit: m.TTFTLimit, ITLLimit: m.ITLLimit}}
+	if s := x.selection; s != nil {
+		x.usage.Selector, x.usage.Target = s.Selector.Name, s.target.Name
+	}
+}
+
+func (x *exchange) keepAlive() {
+	if x.req.stream && generatesText(x.path) {
+		x.client.keepAlive(x.ticket.HasEngine)
+	}
 }
 
 // answerUnlessEnded is tryEngines, for a request that an operator can see and end, also by revoking its key.
@@ -122,7 +137,11 @@ func (x *exchange) answerUnlessEnded() error {
 	if x.caller.IsRevoked != nil {
 		defer watchRevocation(ctx, x.caller.IsRevoked, cancel).Stop()
 	}
-	err := x.tryEngines(ctx)
+	try := x.tryEngines
+	if x.chooses() {
+		try = x.tryTargets
+	}
+	err := try(ctx)
 	if err != nil && errors.Is(context.Cause(ctx), errRevoked) {
 		return &Error{Status: http.StatusUnauthorized, Code: "invalid_api_key", Message: errRevoked.Error()}
 	}
@@ -158,54 +177,90 @@ const firstRetryPause = 100 * time.Millisecond
 // what kills them. The scheduler limits the attempts that reach no engine.
 func (x *exchange) tryEngines(ctx context.Context) error {
 	for pause := firstRetryPause; ; pause *= 5 {
-		e, err := x.admitted.waitForEngine(ctx, x.waitForEngine)
-		if errors.Is(err, errBacklogRefused) {
-			x.usage.deferred = true
-			return Refusal(work.CodeUnavailable, err.Error(), time.Second)
-		}
-		if errors.Is(err, endpoint.ErrStopped) {
-			return err
-		}
+		e, err := x.awaitEngine(ctx, x.waitForEngine)
 		if err != nil {
-			refusal := *asError(err)
-			if refusal.Status == http.StatusServiceUnavailable && !x.caller.AllModels { // It may quote other tenants' prompts.
-				refusal.Message = fmt.Sprintf("model %[1]s is unavailable: retry later; an operator sees why with gpupool models show %[1]s", x.model.Name)
-			}
-			return &refusal
-		}
-		x.usage.Sent = time.Now()
-		x.usage.Worker, x.usage.Engine = e.Worker, e.Name
-		err = x.forwardSharing(ctx, e)
-		if !errors.Is(err, errEngineLost) || ctx.Err() != nil {
 			return err
 		}
-		x.gateway.Log.Warn("an engine was lost before it responded", "model", x.model.Name, "at", e.URL, "err", err)
+		if err = x.send(ctx, e); !errors.Is(err, errEngineLost) || ctx.Err() != nil {
+			return err
+		}
 		if x.deliveries > 1 {
 			return Refusal(work.CodeUnavailable, "2 engines of model "+x.model.Name+" ended while they had this request: see gpupool models logs", 0)
 		}
-		select {
-		case <-ctx.Done():
-			return ctx.Err()
-		case <-time.After(pause):
+		if err := sleep(ctx, pause); err != nil {
+			return err
 		}
 	}
 }
 
-// waitForEngine runs when it is the request's turn in its lane, which may be hours after its arrival.
-func (x *exchange) waitForEngine(ctx context.Context) (e endpoint.Engine, err error) {
-	if x.admitted.backlog && x.deliveries == 0 {
-		err = x.admitted.awaitTokens(ctx, x.reservedTokens)
+func sleep(ctx context.Context, d time.Duration) error {
+	select {
+	case <-ctx.Done():
+		return ctx.Err()
+	case <-time.After(d):
+		return nil
 	}
-	if err == nil {
+}
+
+// awaitEngine calls wait when it is the request's turn in its lane, which may be hours after its arrival.
+func (x *exchange) awaitEngine(ctx context.Context, wait func(context.Context) (endpoint.Engine, error)) (endpoint.Engine, error) {
+	e, err := x.admitted.waitForEngine(ctx, wait)
+	switch {
+	case errors.Is(err, errBacklogRefused):
+		x.usage.deferred = true
+		return e, Refusal(work.CodeUnavailable, err.Error(), time.Second)
+	case err == nil, errors.Is(err, endpoint.ErrStopped):
+		return e, err
+	}
+	return e, x.publicRefusal(err)
+}
+
+// publicRefusal returns the scheduler's error as the caller may see it.
+func (x *exchange) publicRefusal(err error) *Error {
+	refusal := *asError(err)
+	if refusal.Status == http.StatusServiceUnavailable && !x.caller.AllModels { // It may quote other tenants' prompts.
+		refusal.Message = fmt.Sprintf("model %[1]s is unavailable: retry later; an operator sees why with gpupool models show %[1]s", x.model.Name)
+	}
+	return &refusal
+}
+
+func (x *exchange) waitForEngine(ctx context.Context) (e endpoint.Engine, err error) {
+	if err = x.awaitTokens(ctx); err == nil {
 		err = x.enterScope(ctx)
 	}
 	if err == nil {
 		e, err = x.ticket.WaitForEngine(ctx)
 	}
-	if err == nil && x.caller.IsInvalid != nil && x.caller.IsInvalid() {
-		err = &Error{Status: http.StatusUnauthorized, Code: "invalid_api_key", Message: "the API key was revoked while this request waited"}
+	if err == nil {
+		err = x.checkKey()
 	}
 	return e, err
+}
+
+// awaitTokens reserves the tokens of a backlog, unless an earlier attempt has.
+func (x *exchange) awaitTokens(ctx context.Context) error {
+	if !x.admitted.backlog || x.admitted.reservedTokens > 0 {
+		return nil
+	}
+	return x.admitted.awaitTokens(ctx, x.reservedTokens)
+}
+
+func (x *exchange) checkKey() error {
+	if x.caller.IsInvalid != nil && x.caller.IsInvalid() {
+		return &Error{Status: http.StatusUnauthorized, Code: "invalid_api_key", Message: "the API key was revoked while this request waited"}
+	}
+	return nil
+}
+
+// send is one attempt on an engine.
+func (x *exchange) send(ctx context.Context, e endpoint.Engine) error {
+	x.usage.Sent = time.Now()
+	x.usage.Worker, x.usage.Engine = e.Worker, e.Name
+	err := x.forwardSharing(ctx, e)
+	if errors.Is(err, errEngineLost) && ctx.Err() == nil {
+		x.gateway.Log.Warn("an engine was lost before it responded", "model", x.model.Name, "at", e.URL, "err", err)
+	}
+	return err
 }
 
 // forward sends the request to an engine, and relays its response.
@@ -255,20 +310,29 @@ func (x *exchange) forward(ctx context.Context, e endpoint.Engine) (err error) {
 		return errors.Join(errEngineLost, err)
 	}
 	defer resp.Body.Close()
+	return x.handleResponse(ctx, e, resp)
+}
+
+// handleResponse relays an engine's response unless the request should be tried again, and reports on the engine's health.
+func (x *exchange) handleResponse(ctx context.Context, e endpoint.Engine, resp *http.Response) error {
 	if x.collided(resp) {
 		return errCollided
 	}
 	if mistake := x.mistakeIn(resp); mistake != nil {
 		return mistake
 	}
-	if engine.IsFault(resp.StatusCode) {
-		isLoading := resp.StatusCode == http.StatusServiceUnavailable && x.model.Health == "none" // Nothing has said that it is ready.
-		if !isLoading && x.reportFailure(ctx, e, "status "+strconv.Itoa(resp.StatusCode)) && x.deliveries == 1 {
-			return fmt.Errorf("%w: it returned status %d", errEngineLost, resp.StatusCode)
-		}
-		return x.relay(resp)
+	isLoading := resp.StatusCode == http.StatusServiceUnavailable && x.model.Health == "none" // Nothing has said that it is ready.
+	hasPeer := engine.IsFault(resp.StatusCode) && !isLoading && x.reportFailure(ctx, e, "status "+strconv.Itoa(resp.StatusCode))
+	if failure := x.holdBack(resp); failure != nil {
+		return failure
 	}
-	err = x.relay(resp)
+	if hasPeer && x.deliveries == 1 {
+		return fmt.Errorf("%w: it returned status %d", errEngineLost, resp.StatusCode)
+	}
+	if x.selection != nil {
+		resp.Header.Set(apitype.HeaderModel, x.selection.target.Name)
+	}
+	err := x.relay(resp)
 	switch {
 	case resp.StatusCode >= http.StatusMultipleChoices || !x.isInference():
 	case err == nil && x.usage.Error == "":
@@ -307,7 +371,11 @@ func roundTrip(ctx context.Context, e endpoint.Engine, method, target string, he
 	if e.Key != "" {
 		header.Set("Authorization", "Bearer "+e.Key)
 	}
-	return e.Client.RoundTrip(req)
+	resp, err := e.Client.RoundTrip(req)
+	if err == nil {
+		delete(resp.Header, apitype.HeaderModel) // Only the gateway says which model has answered.
+	}
+	return resp, err
 }
 
 // endToEnd reports whether a header field is meant for the other side of a proxy (RFC 9110, section 7.6.1).
@@ -358,5 +426,8 @@ func (x *exchange) fail(err error) error {
 		x.usage.Disconnected = !errors.Is(context.Cause(x.r.Context()), http.ErrServerClosed)
 	}
 	x.usage.setError(e)
+	if x.selection != nil && !x.client.stopKeepAlive() {
+		x.client.w.Header().Set(apitype.HeaderModel, x.selection.target.Name)
+	}
 	return x.client.fail(e)
 }

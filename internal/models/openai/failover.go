@@ -42,14 +42,14 @@ func (x *exchange) countUnserved() {
 	} else if g.FindStored != nil {
 		name = g.FindStored(x.req.model, x.caller.scope())
 	}
-	if name != "" {
+	if name != "" && (x.model == nil || !x.model.IsSelector()) { // That would mean a route which no selector serves.
 		g.record(x.caller, Usage{Model: name, Tenant: x.caller.Tenant, Began: arrivalTime(x.r.Context()), Error: string(work.CodeUnavailable)})
 	}
 }
 
 // passOn has the next leader answer the request, and account for it.
 func (x *exchange) passOn(w http.ResponseWriter, successor http.Handler) {
-	r, body := x.r.Clone(x.r.Context()), x.req.asReceived()
+	r, body := x.r.Clone(x.r.Context()), x.asReceived()
 	r.Body, r.ContentLength, r.TransferEncoding = io.NopCloser(body.open()), body.size, nil
 	r.Header.Del("Expect")
 	if begun := x.client.stopKeepAlive(); !begun {
@@ -67,8 +67,14 @@ func (x *exchange) passOn(w http.ResponseWriter, successor http.Handler) {
 }
 
 // asReceived returns a body that is equivalent to the client's.
-func (q *request) asReceived() payload {
+func (x *exchange) asReceived() payload {
+	q := &x.req
+	if x.selection != nil { // The next leader may choose another target.
+		q = x.selection.original
+	}
 	switch {
+	case x.selection != nil && q.spool != nil:
+		return q.spool.payload("")
 	case q.upload != nil:
 		return q.upload.payload(q.model)
 	case q.spool != nil:

@@ -132,6 +132,9 @@ func (x *exchange) routeByPath() error {
 		name, _ := url.PathUnescape(parts[0])
 		return x.gateway.unknownModel(name, x.caller)
 	}
+	if x.model.IsSelector() {
+		return notForSelectors(x.model)
+	}
 	// Metrics reveal all tenants' activity, so they need access to all models.
 	permittedMetricsRead := x.path == "/metrics" && x.isHealthOrMetrics() && x.caller.AllModels
 	if !exposed(x.model.Engine, x.r.Method, x.path) && !permittedMetricsRead {
@@ -167,6 +170,9 @@ func (g *Gateway) serve(w http.ResponseWriter, x *exchange) {
 
 	defer func() {
 		x.req.close()
+		if s := x.selection; s != nil && s.original != nil {
+			s.original.close()
+		}
 		g.memory.held.Add(-x.reservedBytes)
 	}()
 	if err := x.readRequest(w, admitted); err != nil {
@@ -181,7 +187,7 @@ func (g *Gateway) serve(w http.ResponseWriter, x *exchange) {
 	arrival, err := x.prepareForEngine()
 	recorded := false
 	if err == nil { // A request for a stored response waits for one replica, and would block a lane.
-		arrival.Backlog, err = admitted.enter(x.model.Name, arrival.Unstreamed && x.worker == 0)
+		arrival.Backlog, err = admitted.enter(x.requestedModel().Name, arrival.Unstreamed && x.worker == 0)
 	}
 	if arrival.Backlog {
 		arrival.AffinityKey = 0 // Conversations count toward the size of a KV cache.
@@ -191,7 +197,9 @@ func (g *Gateway) serve(w http.ResponseWriter, x *exchange) {
 			err = admitted.reserveTokens(x.reservedTokens, time.Now())
 		}
 	} else if e := asError(err); x.model != nil && e.isServerFault() {
-		g.record(c, Usage{Model: x.model.Name, Tenant: c.Tenant, Began: time.Now(), Error: e.label(), Cause: e.logCause(), serverFault: true})
+		x.beginUsage(time.Now())
+		x.usage.setError(e)
+		g.record(c, x.usage)
 		recorded = true
 	}
 	if err != nil {
@@ -199,6 +207,9 @@ func (g *Gateway) serve(w http.ResponseWriter, x *exchange) {
 			x.noteRefusal(err)
 		}
 		x.req.raw, x.req.json = nil, object{} // Free the body now, as the client may be slow to read the error.
+		if s := x.selection; s != nil && s.original != nil {
+			s.original.raw = nil
+		}
 		writeError(w, r, asError(err))
 		return
 	}
@@ -211,6 +222,14 @@ func (g *Gateway) serve(w http.ResponseWriter, x *exchange) {
 	if errors.Is(err, http.ErrAbortHandler) {
 		panic(http.ErrAbortHandler) // Only a broken connection tells this client that the response is incomplete.
 	}
+}
+
+// requestedModel is the model that the client named, which may be a selector.
+func (x *exchange) requestedModel() *endpoint.Model {
+	if x.selection != nil {
+		return x.selection.Selector
+	}
+	return x.model
 }
 
 func (g *Gateway) record(c Caller, u Usage) {
@@ -227,6 +246,10 @@ func (g *Gateway) record(c Caller, u Usage) {
 // With the Responses API, an engine stores a response so that later requests can fetch or continue it by its ID. Those
 // requests must go to the same engine.
 func (x *exchange) route() error {
+	if s := x.selection; s != nil { // It is being prepared again.
+		x.req.model = s.target.Name
+		return nil
+	}
 	stored, err := x.storedReference()
 	if err != nil {
 		return err
@@ -236,8 +259,11 @@ func (x *exchange) route() error {
 			return err
 		}
 	} else {
-		x.req.model = cmp.Or(x.req.model, stored.Model, x.r.URL.Query().Get("model"))
-		if x.model, err = x.gateway.findModel(x.req.model, x.caller); err != nil {
+		x.req.model = cmp.Or(x.req.model, x.nameFor(stored), x.r.URL.Query().Get("model"))
+		if x.model, err = x.gateway.findModel(x.req.model, x.caller); err == nil && x.model.IsSelector() {
+			err = x.routeSelector(stored)
+		}
+		if err != nil {
 			return err
 		}
 	}

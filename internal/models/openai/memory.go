@@ -76,7 +76,8 @@ func (x *exchange) spill() (err error) {
 		req.spool = nil
 		req.raw = nil
 		return nil
-	case req.spool == nil: // The body is short, but has too many fields.
+	case req.spool == nil || req.sharesSpool: // The body is short but has too many fields, or its file is still needed.
+		req.sharesSpool = false
 		if req.spool, err = x.gateway.newSpoolFile(); err != nil {
 			return x.uploadError(err)
 		}

@@ -133,8 +133,8 @@ func (e *Error) logCause() string {
 // noteRefusal logs a request that was turned away before it was queued. It counts against no model.
 func (x *exchange) noteRefusal(err error) {
 	name := truncate(x.req.model)
-	if x.model != nil {
-		name = x.model.Name
+	if m := x.requestedModel(); m != nil {
+		name = m.Name
 	}
 	if x.gateway.Refused != nil {
 		u := Usage{Model: name, Tenant: x.caller.Tenant, Began: time.Now()}

@@ -36,11 +36,15 @@ type request struct {
 	json   object     // fields is nil unless raw is a JSON object
 	upload *spoolFile // a body that is not JSON
 	spool  *spoolFile // a JSON body that is too large for memory; see spill
+
+	sharesSpool bool // spool is that of selection.original, and must stay as it is
 }
 
 func (q *request) close() {
 	q.upload.close()
-	q.spool.close()
+	if !q.sharesSpool {
+		q.spool.close()
+	}
 }
 
 // bodyReader enforces the limits of a body while it is read.
@@ -177,8 +181,8 @@ func (x *exchange) prepare() (arrival event.RequestArrived, err error) {
 		return arrival, wrongKind(m, apitype.KindChat)
 	}
 	// A model that cannot start is still served by an engine that it already has, unless it is a LoRA adapter (m.Base).
-	// The ticket is created only to check for such an engine, and queues nothing.
-	if m.UnreadyReason != "" && (m.Base != "" || !x.gateway.Endpoint.NewTicket(m, event.RequestArrived{}).HasEngine()) {
+	// The ticket is created only to check for such an engine, and queues nothing. A selector has other targets.
+	if m.UnreadyReason != "" && !x.chooses() && (m.Base != "" || !x.gateway.Endpoint.NewTicket(m, event.RequestArrived{}).HasEngine()) {
 		return arrival, Refusal(work.CodeUnavailable, "model "+m.Name+" cannot start: "+m.WhyUnready(), time.Second)
 	}
 
@@ -189,6 +193,9 @@ func (x *exchange) prepare() (arrival event.RequestArrived, err error) {
 			}
 			return arrival, err
 		}
+	}
+	if x.selection != nil {
+		x.keepOriginal()
 	}
 	q.applyPresets(m, x.modelInPath)
 	if x.base().TracksScopes {

@@ -56,7 +56,7 @@ func (x *exchange) checkPresets(parseErr error) error {
 }
 
 // applyPresets changes a JSON body as the model's definition says, in llama-swap's order: strip, set, and
-// then the preset.
+// then the preset. Its defaults come after the strip.
 func (q *request) applyPresets(m *endpoint.Model, modelInPath string) {
 	if q.json.fields == nil {
 		return
@@ -73,6 +73,10 @@ func (q *request) applyPresets(m *endpoint.Model, modelInPath string) {
 	}
 	for _, path := range m.StripParams {
 		set(path, nil)
+	}
+	for _, path := range missingDefaults(q.json, m.DefaultParams) {
+		value, _ := json.Marshal(m.DefaultParams[path]) // Model definitions are stored as JSON.
+		set(path, value)
 	}
 	for _, params := range []map[string]any{m.SetParams, q.preset(m, modelInPath)} {
 		for _, path := range slices.Sorted(maps.Keys(params)) {

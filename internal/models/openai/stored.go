@@ -31,6 +31,8 @@ type storedResponse struct {
 	Worker uint64 `json:"worker"`
 	Engine string `json:"engine,omitempty"`
 
+	Selector string `json:"selector,omitempty"` // that its request named
+
 	began time.Time // when its request arrived; not stored
 }
 
@@ -267,6 +269,15 @@ func (x *exchange) storedReference() (found storedResponse, err error) {
 	return found, nil
 }
 
+// nameFor returns the model of a request that names only a stored response. A key that is limited to a selector reaches the
+// response through that.
+func (x *exchange) nameFor(stored storedResponse) string {
+	if stored.Selector != "" && x.gateway.visibleModel(stored.Model, x.caller) == nil {
+		return stored.Selector
+	}
+	return stored.Model
+}
+
 func responseNotFound(id, owner string) *Error {
 	return &Error{
 		Status:  http.StatusNotFound,
@@ -317,6 +328,8 @@ func (x *exchange) indexResponseID(id string) {
 		Worker: x.worker,
 		Engine: x.replica,
 		began:  x.usage.Began,
+
+		Selector: x.usage.Selector,
 	}, x.gateway.warnOfUnsavedResponse)
 }
 

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/slo"
 )
@@ -17,6 +18,10 @@ type Usage struct {
 	Error         string // the code of its failure; "" if it succeeded
 	Cause         string // of Error, in words that quote neither the request nor its engine
 	Disconnected  bool   // the client disconnected before the end
+
+	// These are set if the request named a selector. Target is that selector's name for Model.
+	Selector, Target string
+	Skipped          apitype.ModelSkips
 
 	PromptTokens, OutputTokens int
 	CachedTokens               int // the part of PromptTokens that the engine found in its prefix cache, if it says

@@ -29,6 +29,9 @@ func TestMain(m *testing.M) {
 	if len(os.Args) > 1 && os.Args[1] == worker.EnterCommand {
 		os.Exit(worker.Enter())
 	}
+	if name := os.Getenv("TARGET_DOUBLE"); name != "" {
+		targetDouble(name, os.Getenv("HOLD"))
+	}
 	if os.Getenv("ENGINE_DOUBLE") != "" {
 		double()
 		return
@@ -87,7 +90,7 @@ func (w *world) serve(models ...endpoint.Model) {
 }
 
 func callerOf(r *http.Request) openai.Caller {
-	return openai.Caller{Tenant: strings.TrimPrefix(r.Header.Get("Authorization"), "Bearer ")}
+	return openai.Caller{Tenant: strings.TrimPrefix(r.Header.Get("Authorization"), "Bearer "), Models: r.Header.Values("X-Key-For")}
 }
 
 // model defines a model that the mock engine serves.

@@ -78,15 +78,12 @@ type ModelPath struct {
 func (s *modelAPI) visibleModels(ctx context.Context) []apitype.Model {
 	m, c := s.Models, callerFrom(ctx)
 	permissions := s.gatewayCaller(c)
-	all := slices.DeleteFunc(m.Models(c.Tenant, true /* includeSpec */), func(x apitype.Model) bool {
+	all := slices.DeleteFunc(s.withContexts(m.Models(c.Tenant, true /* includeSpec */)), func(x apitype.Model) bool {
 		allows := func(name string) bool { return m.Gateway.Allows(permissions, name) }
 		return !allows(x.ID) && !slices.ContainsFunc(x.Aliases, allows)
 	})
 	for i := range all {
 		model := &all[i]
-		if accepted := m.Gateway.ContextLength(model.ID); accepted > 0 {
-			model.ContextLength = min(accepted, cmp.Or(model.Spec.ContextLength, accepted))
-		}
 		if !c.seesAllTenants() || !c.Role.AtLeast(asOperator) {
 			model.Spec, model.Revision, model.Problem = nil, nil, ""
 			// A failure quotes the engine's output, which may hold other tenants' prompts.
@@ -103,6 +100,26 @@ func (s *modelAPI) visibleModels(ctx context.Context) []apitype.Model {
 			model.Reason = ""
 			model.Copies = []apitype.ModelCopy{} // its replicas
 			model.Cache = nil
+			model.Choices = nil
+		}
+	}
+	return all
+}
+
+// withContexts corrects the models' context lengths by what their engines have reported.
+func (s *modelAPI) withContexts(all []apitype.Model) []apitype.Model {
+	for i := range all {
+		m := &all[i]
+		if accepted := s.Models.Gateway.ContextLength(m.ID); accepted > 0 {
+			m.ContextLength = min(accepted, cmp.Or(m.Spec.ContextLength, accepted))
+		}
+	}
+	for i := range all {
+		if m := &all[i]; m.IsSelector() {
+			isFirst := func(x apitype.Model) bool { return x.ID == m.Targets[0] || slices.Contains(x.Aliases, m.Targets[0]) }
+			if first := slices.IndexFunc(all, isFirst); first >= 0 {
+				m.ContextLength = all[first].ContextLength
+			}
 		}
 	}
 	return all
@@ -220,6 +237,7 @@ func withAliases(models []apitype.Model) []apitype.Model {
 					OwnedBy:       m.OwnedBy,
 					AliasOf:       m.ID,
 					Base:          m.Base,
+					Targets:       m.Targets,
 					Kind:          m.Kind,
 					State:         m.State,
 					Reason:        m.Reason,
@@ -256,7 +274,7 @@ func (s *modelAPI) putModel(ctx context.Context, in *struct {
 	DryRun bool `query:"dry_run" doc:"Only check the model"`
 	Body   apitype.ModelSpec
 }) (*response[apitype.Model], error) {
-	if in.Body.Base == "" { // An adapter runs in the image of its base model.
+	if in.Body.Base == "" && !in.Body.IsSelector() { // These run in the images of other models.
 		if err := s.CheckContainer(work.Container{Image: in.Body.Image}); err != nil {
 			return nil, work.Forbiddenf("%s", err)
 		}

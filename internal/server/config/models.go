@@ -20,8 +20,8 @@ func modelChecker() func(string, *apitype.ModelSpec) error {
 		}
 		_, _, sloErr := m.Objectives()
 		_, sizeErr := work.ParseGPUs(cmp.Or(m.GPUs, "1"))
-		// An entry is either a model with a command, or a LoRA adapter of a base model. CheckForm validates both.
-		hasDefinition := m.Base+m.Adapter+m.Source != "" || len(m.Command) > 0
+		// An entry is a model with a command, a LoRA adapter of a base model, or a selector. CheckForm validates each.
+		hasDefinition := m.Base+m.Adapter+m.Source+m.Patience != "" || len(m.Command)+len(m.AllTargets()) > 0
 		switch {
 		case m.Name == "":
 			return keyErrorf(key+".name", "expected the name that requests use")

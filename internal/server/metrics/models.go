@@ -14,7 +14,7 @@ import (
 // modelMetrics holds the metrics of the model gateway.
 type modelMetrics struct {
 	requests, sloVerdicts, tokens, sloSeconds  *prometheus.CounterVec
-	transitions                                *prometheus.CounterVec
+	transitions, skips                         *prometheus.CounterVec
 	ttft, interToken                           *prometheus.HistogramVec
 	states, kvUse, prefixHits, gpus, keyExpiry *prometheus.GaugeVec
 	missingCopies, failed, problems            *prometheus.GaugeVec
@@ -37,6 +37,8 @@ func (m *Metrics) newModels() *modelMetrics {
 			"model", "verdict"),
 		transitions: m.counter("gpupool_model_engine_transitions_total", "Times that an engine entered a phase, by reason.",
 			"model", "phase", "reason"),
+		skips: m.counter("gpupool_model_skips_total", "Requests to a selector that went past one of its targets, by reason.",
+			"selector", "model", "reason"),
 		tokens: m.counter("gpupool_model_tokens_total", "Prompt and completion tokens.", "model", "tenant", "kind"),
 		sloSeconds: m.counter("gpupool_model_objective_seconds_total",
 			"Streaming time in which the token latency SLO was met (kept) or not (missed).", "model", "objective"),
@@ -70,6 +72,9 @@ func (m *Metrics) RecordUsage(u openai.Usage) {
 	m.mu.Lock()
 	tenant := m.tenants.value(u.Tenant)
 	model := x.names.value(u.Model)
+	for _, s := range u.Skipped {
+		x.skips.WithLabelValues(x.names.value(u.Selector), x.names.value(s.Model), s.Reason).Inc()
+	}
 	m.mu.Unlock()
 	result := "ok"
 	switch {
@@ -124,7 +129,9 @@ func (m *Metrics) SetModels(all map[string]apitype.Model, switches uint64) {
 	}
 	states, waiting := map[string]int{}, 0
 	for name, x := range all { // map order is irrelevant: sums, and a series for each
-		states[x.State]++
+		if !x.IsSelector() { // It has the state of a target.
+			states[x.State]++
+		}
 		waiting += x.Waiting
 		m.models.addShortfalls(name, x)
 		if x.JobsInTheWay != "" {

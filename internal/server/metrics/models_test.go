@@ -44,6 +44,19 @@ func TestModelSeries(t *testing.T) {
 	}
 }
 
+func TestSelectorsRequestCountsForItsTarget(t *testing.T) {
+	m := New(Options{MaxTenants: 9}, lifecycle.NewTracker())
+	m.RecordUsage(openai.Usage{Model: "small", Tenant: "t", Selector: "chat", Skipped: apitype.ModelSkips{{Model: "big", Reason: "slow"}}})
+	m.SetModels(map[string]apitype.Model{"small": {State: "awake"}, "chat": {State: "awake", Targets: []string{"big", "small"}}}, 0)
+	for _, want := range []string{
+		`gpupool_model_requests_total{model="small",result="ok",tenant="t"} 1`,
+		`gpupool_model_skips_total{model="big",reason="slow",selector="chat"} 1`,
+		`gpupool_models{state="awake"} 1`,
+	} {
+		unittest.Contains(t, "series", m.scrape(t, ""), want+"\n")
+	}
+}
+
 func TestWhatWasDeclaredAndIsNotSo(t *testing.T) {
 	m := New(Options{MaxTenants: 9}, lifecycle.NewTracker())
 	m.SetModels(map[string]apitype.Model{

@@ -95,7 +95,6 @@ func (h *History) Add(c openai.Caller, u openai.Usage, base string) {
 	h.mu.Unlock()
 
 	if h.requests != nil {
-		r.ID = "" // It would shorten the history that fits into the log.
 		h.requests.Add(r)
 	}
 }
@@ -111,7 +110,6 @@ func (h *History) AddRefusal(c openai.Caller, u openai.Usage) {
 	isLogged := h.refusals[c.Key] <= maxRefusals
 	h.mu.Unlock()
 	if isLogged && h.requests != nil {
-		c.RequestID = "" // See Add.
 		h.requests.Add(entryOf(c, u, now))
 	}
 }
@@ -131,6 +129,9 @@ func entryOf(c openai.Caller, u openai.Usage, now time.Time) apitype.ModelReques
 		Answer:  u.OutputTokens,
 		TTFTS:   seconds(u.TTFT),
 		TotalS:  seconds(now.Sub(u.Began)),
+
+		Selector: u.Selector,
+		Skipped:  u.Skipped,
 	}
 	if u.Disconnected {
 		r.Status, r.Cause = "left", ""

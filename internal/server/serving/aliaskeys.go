@@ -16,13 +16,70 @@ import (
 const maxNamedKeys = 3
 
 // WatchAliases is called before a change. Its result is called afterwards, and returns a warning for each alias that keys
-// have lost. It considers only the keys of the tenants that sees accepts.
+// have lost, and each model that they have gained through a selector. It considers only the keys of the tenants that sees accepts.
 func (s *Serving) WatchAliases(sees func(tenant string) bool) (warnings func() []string) {
 	before := s.store.all()
 	return func() []string {
 		keys := slices.DeleteFunc(slices.Clone(s.Loop.Auth().TokensByAge), func(t work.Token) bool { return !sees(t.Tenant) })
-		return aliasWarnings(before, s.store.all(), keys)
+		return keyWarnings(before, s.store.all(), keys)
 	}
+}
+
+func keyWarnings(before, after []catalog.Model, keys []work.Token) []string {
+	return append(aliasWarnings(before, after, keys), selectorWarnings(before, after, keys)...)
+}
+
+// selectorWarnings names the keys that are limited to some models, and now reach another through a selector.
+func selectorWarnings(before, after []catalog.Model, keys []work.Token) (warnings []string) {
+	was, is := newKeyReach(before), newKeyReach(after)
+	for i := range after {
+		def := &after[i]
+		for _, name := range def.AllTargets() {
+			target := catalog.Owner(after, name)
+			gains := func(t work.Token) bool {
+				return len(t.Models) > 0 && target != nil && is.through(t, def, target.Name) && !was.reaches(t, target.Name)
+			}
+			if gained := nameKeys(keys, gains); gained != "" {
+				warnings = append(warnings, fmt.Sprintf("selector %s opens model %s to %s. "+
+					"To keep a tenant's keys from it, run gpupool models set %[2]s --for", def.Name, target.Name, gained))
+			}
+		}
+	}
+	return warnings
+}
+
+// keyReach tells which of some models a key's requests can get to.
+type keyReach struct {
+	all     []catalog.Model
+	visible map[string]map[string]bool // by tenant; a cache
+}
+
+func newKeyReach(all []catalog.Model) keyReach { return keyReach{all, map[string]map[string]bool{}} }
+
+func (r keyReach) visibleTo(tenant string) map[string]bool {
+	if r.visible[tenant] == nil {
+		r.visible[tenant] = catalog.VisibleTo(tenant, r.all)
+	}
+	return r.visible[tenant]
+}
+
+// through reports whether a key may call def, and that is the named model or a selector for it.
+func (r keyReach) through(t work.Token, def *catalog.Model, model string) bool {
+	isNamed := func(name string) bool { return slices.Contains(t.Models, name) }
+	if !slices.ContainsFunc(def.Names(), isNamed) || !r.visibleTo(t.Tenant)[def.Name] {
+		return false
+	}
+	return def.Name == model || slices.ContainsFunc(def.AllTargets(), func(name string) bool {
+		target := catalog.UsableTarget(r.all, r.visibleTo(t.Tenant), name)
+		return target != nil && target.Name == model
+	})
+}
+
+func (r keyReach) reaches(t work.Token, model string) bool {
+	return slices.ContainsFunc(t.Models, func(name string) bool {
+		def := catalog.Owner(r.all, name)
+		return def != nil && r.through(t, def, model)
+	})
 }
 
 // aliasWarnings names the inference keys that a moved or removed alias cuts off. Since a removal is meant to end the use of

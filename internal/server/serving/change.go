@@ -51,7 +51,7 @@ func (s *Serving) Check(ctx context.Context, spec apitype.ModelSpec, caller *wor
 	if err := s.resolver.check(ctx, all, affectedBy(all, def), spec.Name); err != nil {
 		return err
 	}
-	return s.resolver.checkTemplate(all, def)
+	return cmp.Or(s.resolver.checkTemplate(all, def), s.resolver.checkSelectors(all, def))
 }
 
 // Update changes some fields of a model, starting from its last revision that has not failed. Its Unix user stays unless
@@ -143,6 +143,9 @@ func (s *Serving) restore(ctx context.Context, old *catalog.Model, def catalog.M
 // Restart replaces a model's engines. It reads the model's files again, and forgets what was learned about it.
 func (s *Serving) Restart(ctx context.Context, name string) error {
 	return s.change(ctx, name, catalog.CauseRestart, func(old *catalog.Model) (catalog.Model, error) {
+		if old.IsSelector() {
+			return *old, noEngine(old.ModelSpec)
+		}
 		def := old.At(old.History.Base())
 		def.Revision, def.ReadsWrappers, def.Files, def.Learned = rand.Text(), true, rand.Text(), nil
 		if err := s.derive(ctx, &def); err != nil {
@@ -243,6 +246,9 @@ func (s *Serving) compareAndSave(ctx context.Context, old *catalog.Model, def ca
 	if err := s.resolver.checkDefinition(s.resolver.propose(all, affectedBy(all, def)), def.Name, true /* withAdapters */); err != nil {
 		return true, err
 	}
+	if err := s.resolver.checkSelectors(all, def); err != nil {
+		return true, err
+	}
 	s.reread.Delete(def.Name) // Let onDownloaded read the files of the new version again.
 	// The model that gains an alias is saved first, so that the alias always names one.
 	for _, x := range slices.Concat(catalog.ReturnAliases(all, def), []catalog.Model{def}, released) {
@@ -258,12 +264,13 @@ func (s *Serving) Remove(ctx context.Context, name string) error {
 	defer s.syncEndpoint()
 	s.store.changeMu.Lock()
 	defer s.store.changeMu.Unlock()
-	for _, def := range s.store.all() {
-		if def.Base == name {
-			return work.Conflictf("model %s is the base of adapter %s: remove that first", name, def.Name)
-		}
-		if def.Name == name && def.FromConfig {
+	all := s.store.all()
+	if def := catalog.Find(all, name); def != nil {
+		if def.FromConfig {
 			return s.store.configuredError(name)
+		}
+		if err := whyNeeded(def, slices.DeleteFunc(slices.Clone(all), func(x catalog.Model) bool { return x.Name == name })); err != nil {
+			return err
 		}
 	}
 	return s.store.deleteModel(ctx, name)

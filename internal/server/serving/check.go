@@ -19,6 +19,7 @@ const filesTimeout = 20 * time.Second
 // base models and their LoRA adapters.
 type proposal struct {
 	all      []catalog.Model // for name conflicts; may hold the old version of a changed model
+	affected []catalog.Model
 	models   map[string]*resolvedModel
 	unusable map[string]error
 }
@@ -26,7 +27,7 @@ type proposal struct {
 // propose resolves the affected models without storing them, so that they can be checked.
 func (rs *resolver) propose(all, affected []catalog.Model) proposal {
 	models, unusable := rs.resolveAll(affected)
-	p := proposal{all, make(map[string]*resolvedModel, len(models)), unusable}
+	p := proposal{all, affected, make(map[string]*resolvedModel, len(models)), unusable}
 	for _, d := range models {
 		p.models[d.Name] = d
 	}
@@ -70,8 +71,10 @@ func (rs *resolver) check(ctx context.Context, all, affected []catalog.Model, na
 		if err := rs.checkDefinition(p, name, true /* withAdapters */); err != nil {
 			return err
 		}
-		if err := rs.checkFiles(ctx, p.models[name]); err != nil {
-			return err
+		if m := p.models[name]; m != nil { // A selector has no files.
+			if err := rs.checkFiles(ctx, m); err != nil {
+				return err
+			}
 		}
 	}
 	return nil
@@ -95,6 +98,9 @@ func (rs *resolver) checkDefinition(p proposal, name string, withAdapters bool) 
 		return err
 	}
 	m := p.models[name]
+	if m == nil {
+		return p.checkSelectorForm(catalog.Find(p.affected, name))
+	}
 	if withAdapters {
 		if err := p.checkAdapters(m); err != nil {
 			return err
@@ -105,11 +111,34 @@ func (rs *resolver) checkDefinition(p proposal, name string, withAdapters bool) 
 			return err
 		}
 	}
+	if err := p.checkNames(&m.stored); err != nil {
+		return err
+	}
+	if len(m.NodeSelector) > 0 && rs.Pods == nil {
+		return work.Invalidf("model %s has a node selector, which needs Kubernetes, and this server runs on one machine: leave it out", name)
+	}
+	spec := rs.pool.spec(endpoint.Submission{Class: m.Class})
+	spec.Pool = rs.Loop.PoolOrFirst(spec.Pool)
+	return rs.Loop.CheckFeasible(&spec)
+}
 
-	names := append([]string{name}, m.Aliases...)
+// checkSelectorForm is checkDefinition for a selector. checkTargets does the rest.
+func (p proposal) checkSelectorForm(def *catalog.Model) error {
+	if err := def.CheckForm(); err != nil {
+		return invalidModel(def.Name, err)
+	}
+	if i := slices.IndexFunc(p.all, func(x catalog.Model) bool { return x.Base == def.Name && x.Name != def.Name }); i >= 0 {
+		return work.Conflictf("model %s is the base of adapter %s, so it cannot be a selector: remove that first", def.Name, p.all[i].Name)
+	}
+	return p.checkNames(def)
+}
+
+// checkNames refuses a name or alias that another model has.
+func (p proposal) checkNames(def *catalog.Model) error {
+	names := def.Names()
 	for i := range p.all {
 		other := &p.all[i]
-		if other.FromConfig && m.stored.FromConfig || other.Name == name {
+		if other.FromConfig && def.FromConfig || other.Name == def.Name {
 			// Conflicts within the configuration file were checked when it was loaded.
 			continue
 		}
@@ -119,13 +148,7 @@ func (rs *resolver) checkDefinition(p proposal, name string, withAdapters bool) 
 			}
 		}
 	}
-
-	if len(m.NodeSelector) > 0 && rs.Pods == nil {
-		return work.Invalidf("model %s has a node selector, which needs Kubernetes, and this server runs on one machine: leave it out", name)
-	}
-	spec := rs.pool.spec(endpoint.Submission{Class: m.Class})
-	spec.Pool = rs.Loop.PoolOrFirst(spec.Pool)
-	return rs.Loop.CheckFeasible(&spec)
+	return nil
 }
 
 // checkAdapters rejects a base model that is no longer compatible with its LoRA adapters.

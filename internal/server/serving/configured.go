@@ -161,15 +161,6 @@ func (rl *reloader) reconcile(ctx context.Context, specs []apitype.ModelSpec) (c
 	rl.holdSync.Lock() // The endpoint gets all changes together, so that an alias moves in one step.
 	defer rl.holdSync.Unlock()
 	all := rl.store.all()
-	for _, name := range rl.removedFromConfig(all) {
-		if i := slices.IndexFunc(all, func(x catalog.Model) bool { return x.Base == name && !x.FromConfig }); i >= 0 {
-			problems[name] = &problem{error: work.Conflictf("model %s is the base of adapter %s: remove that first", name, all[i].Name)}
-		} else if err := rl.store.deleteModel(ctx, name); err != nil {
-			return nil, nil, err
-		} else {
-			removed = append(removed, name)
-		}
-	}
 	for name, err := range rl.RefusedModels { // map order is irrelevant: the iterations are independent
 		if name != "" {
 			problems[name] = &problem{err, apitype.ModelSpec{Name: name}}
@@ -184,10 +175,16 @@ func (rl *reloader) reconcile(ctx context.Context, specs []apitype.ModelSpec) (c
 			updates, changed = append(updates, def), append(changed, def.Name)
 		}
 	}
+	removed = rl.removable(catalog.With(all, updates...), problems)
+	for _, name := range removed {
+		if err := rl.store.deleteModel(ctx, name); err != nil {
+			return nil, nil, err
+		}
+	}
 	if err := rl.store.saveAll(ctx, updates); err != nil {
 		return nil, nil, err
 	}
-	for _, warning := range aliasWarnings(all, rl.store.all(), rl.Loop.Auth().TokensByAge) {
+	for _, warning := range keyWarnings(all, rl.store.all(), rl.Loop.Auth().TokensByAge) {
 		rl.Log.Warn(warning)
 	}
 	rl.setProblems(problems)
@@ -209,6 +206,7 @@ func (rl *reloader) checkEntries(ctx context.Context, specs []apitype.ModelSpec)
 		next = append(next, e.Model)
 	}
 	p, slots := rl.resolver.propose(next, next /* affected */), make(chan struct{}, 8)
+	checkSelectorEntries(entries, all, next, p)
 	for i := range entries {
 		e := &entries[i]
 		old, hadProblem := catalog.Find(all, e.Name), (*rl.problems.Load())[e.Name] != nil
@@ -228,6 +226,29 @@ func (rl *reloader) checkEntries(ctx context.Context, specs []apitype.ModelSpec)
 	}
 	checks.Wait()
 	return entries
+}
+
+// checkSelectorEntries is checkSelectors for the file. The selectors come first, because one that is refused keeps the
+// targets that it has.
+func checkSelectorEntries(entries []entry, all, next []catalog.Model, p proposal) {
+	if !slices.ContainsFunc(slices.Concat(all, next), func(def catalog.Model) bool { return def.IsSelector() }) {
+		return
+	}
+	var kept []catalog.Model
+	for i := range entries {
+		e, old := &entries[i], catalog.Find(all, entries[i].Name)
+		if e.invalid == nil && e.IsSelector() {
+			e.invalid = cmp.Or(p.checkSelectorForm(&e.Model), checkTargets(old, &e.Model, next, p.models))
+		}
+		if e.invalid != nil && old != nil && old.IsSelector() {
+			kept = append(kept, *old)
+		}
+	}
+	next = catalog.With(next, kept...)
+	for i := range entries {
+		e := &entries[i]
+		e.invalid = cmp.Or(e.invalid, checkTargeted(catalog.Find(all, e.Name), &e.Model, next, p.models))
+	}
 }
 
 func (rl *reloader) readEntry(ctx context.Context, spec apitype.ModelSpec, old *catalog.Model) entry {
@@ -259,7 +280,7 @@ func (e entry) applyTo(old *catalog.Model) (def catalog.Model, differs bool) {
 	}
 	def = *old
 	switch {
-	case e.invalid != nil || e.unstartable != nil && e.Base != old.Base:
+	case e.invalid != nil || e.unstartable != nil && !e.SameForm(&old.Definition):
 		def.Tenants = e.Tenants // A restriction must not wait.
 	case e.unstartable != nil:
 		def.SetLiveFields(e.ModelSpec)
@@ -287,13 +308,30 @@ func defines(specs []apitype.ModelSpec, name string) bool {
 	return false
 }
 
-// removedFromConfig names the configured models that the file no longer has.
-func (rl *reloader) removedFromConfig(all []catalog.Model) (names []string) {
+// removable names the configured models that the file no longer has. One that another model still needs stays, and gets
+// a problem. all holds the models with the file's other changes.
+func (rl *reloader) removable(all []catalog.Model, problems map[string]*problem) (names []string) {
+	var rest, doomed []catalog.Model
 	for _, def := range all {
 		if rl.isRemoved(def) {
+			doomed = append(doomed, def)
+			continue
+		}
+		if def.FromConfig { // An adapter of the file does not keep its base. It gets a problem of its own.
+			def.Base = ""
+		}
+		rest = append(rest, def)
+	}
+	// Adapters go first, since one that stays keeps its base.
+	slices.SortStableFunc(doomed, func(a, b catalog.Model) int { return min(len(b.Base), 1) - min(len(a.Base), 1) })
+	for _, def := range doomed {
+		if err := whyNeeded(&def, rest); err != nil {
+			problems[def.Name], rest = &problem{error: err}, append(rest, def)
+		} else {
 			names = append(names, def.Name)
 		}
 	}
+	slices.Sort(names)
 	return names
 }
 

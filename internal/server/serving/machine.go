@@ -133,7 +133,7 @@ func (s *Serving) runsAs(def catalog.Model) string {
 	inContainer := s.Remote || cmp.Or(def.Image, s.Machine.DefaultImage) != "" && !s.Machine.ImagesUseDocker
 	podWithOwnImage := s.Remote && def.Image != ""
 	switch {
-	case def.Base != "": // A LoRA adapter has no engines of its own.
+	case def.Base != "" || def.IsSelector(): // These have no engines of their own.
 		return ""
 	case inContainer && (u == nil || u.UID == 0 || podWithOwnImage):
 		return "the user of its image"

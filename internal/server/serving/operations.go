@@ -21,15 +21,24 @@ func unknownModel(name string) error {
 	return work.NotFoundf("model %q not found: gpupool models lists them", name)
 }
 
+// find returns a model that has engines, or an adapter of one.
 func (s *Serving) find(name string) (*endpoint.Model, error) {
-	if m := s.endpoint.Catalogue().Find(name, ""); m != nil {
+	switch m := s.endpoint.Catalogue().Find(name, ""); {
+	case m == nil:
+		return nil, unknownModel(name)
+	case m.IsSelector():
+		return nil, noEngine(m.ModelSpec)
+	default:
 		return m, nil
 	}
-	return nil, unknownModel(name)
 }
 
-// Load starts or wakes a model, and tries a failed revision or download again. It does not wait.
+// Load starts or wakes a model, or the first target of a selector. It tries a failed revision or download again, and
+// does not wait.
 func (s *Serving) Load(name string) error {
+	if m := s.endpoint.Catalogue().Find(name, ""); m != nil && m.IsSelector() {
+		name = m.Targets[0]
+	}
 	m, err := s.find(name)
 	if err != nil {
 		return err

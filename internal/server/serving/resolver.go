@@ -55,7 +55,7 @@ type cacheEntry struct {
 }
 
 // resolveAll resolves the usable models, and returns an error for each of the others. It does not wait for
-// files.
+// files, and it leaves out selectors.
 //
 // A LoRA adapter depends on its base model, and the base model's memory depends on its adapters. So there are two
 // stages, each of which is cached. The first resolves each model's definition (cacheEntry.partial), and collects the
@@ -74,7 +74,7 @@ func (rs *resolver) resolveAll(all []catalog.Model) (models []*resolvedModel, un
 	for _, wantAdapters := range []bool{false, true} { // base models first
 		for i := range all {
 			def := &all[i]
-			if (def.Base != "") != wantAdapters {
+			if (def.Base != "") != wantAdapters || def.IsSelector() {
 				continue
 			}
 			var base *resolvedModel

@@ -9,6 +9,7 @@ import (
 	"context"
 	"log/slog"
 	"path/filepath"
+	"reflect"
 	"slices"
 	"sync"
 	"time"
@@ -82,9 +83,10 @@ type Serving struct {
 	contextPlans contextPlans
 	announced    sync.Map // an announcedNeed for each pool
 
-	loadedMu sync.Mutex
-	loaded   []*resolvedModel // as last passed to the endpoint; nil before that
-	skipped  map[string]error // the unusable models, which have been logged
+	loadedMu  sync.Mutex
+	loaded    []*resolvedModel // as last passed to the endpoint; nil before that
+	selectors []endpoint.Model // likewise
+	skipped   map[string]error // the unusable models, which have been logged
 }
 
 // New returns a model gateway. Until Run is called, it only lists the models.
@@ -263,11 +265,12 @@ func (s *Serving) syncEndpoint() {
 		}
 	}
 	s.skipped = unusable
-	if s.loaded != nil && slices.Equal(s.loaded, all) {
+	selectors := selectorsOf(stored)
+	if s.loaded != nil && slices.Equal(s.loaded, all) && reflect.DeepEqual(s.selectors, selectors) {
 		return
 	}
 
-	s.loaded = all
+	s.loaded, s.selectors = all, selectors
 	s.resolver.prune(stored)
 	served := make(map[string]bool, len(all))
 	for _, d := range all {
@@ -279,7 +282,7 @@ func (s *Serving) syncEndpoint() {
 	for i, d := range all {
 		models[i] = d.Model
 	}
-	s.endpoint.ReplaceModels(models)
+	s.endpoint.ReplaceModels(slices.Concat(models, selectors))
 }
 
 func (s *Serving) requestSync() {

@@ -33,6 +33,7 @@ func modelSettings(t *testing.T) map[string]struct{ effect, value, with string }
 	files := modelfiletest.Write(t, t.TempDir(), modelfiletest.Qwen7B())
 	adapter := func() string { return strconv.Quote(adapterModel(t, "", "").Adapter) }
 	asAdapter := `"command": null, "base": "base", "adapter": ` + adapter()
+	const asSelector = `"command": null, "targets": ["base"]`
 	asSource := func(path string) string {
 		return fmt.Sprintf(`"command": null, "env": ["PATH=%s"], "source": "org/m", "source_path": %q`, filepath.Dir(vllmModel(t, "", modelfiletest.Tiny()).Command[0]), path)
 	}
@@ -43,7 +44,8 @@ func modelSettings(t *testing.T) map[string]struct{ effect, value, with string }
 		"tenants": {live, `["team"]`, ""}, "unloads": {live, `["base"]`, ""}, "first_token": {live, `"3s"`, ""}, "next_token": {live, `"50ms"`, ""},
 		"ttl": {live, `"1h"`, ""}, "start_timeout": {live, `"1m"`, ""}, "wait_timeout": {live, `"1m"`, ""}, "stall_timeout": {live, `"none"`, ""},
 		"unlisted": {live, "true", ""}, "context_length": {live, "99", ""}, "strip_params": {live, `["seed"]`, ""},
-		"set_params": {live, `{"seed": 1}`, ""}, "presets": {live, `{"m": {"seed": 1}}`, ""},
+		"set_params": {live, `{"seed": 1}`, ""}, "presets": {live, `{"m": {"seed": 1}}`, ""}, "default_params": {live, `{"seed": 1}`, ""},
+		"targets": {live, `["base2", "base"]`, asSelector}, "patience": {live, `"none"`, asSelector}, "split": {live, `{"base2": 5}`, asSelector},
 
 		"engine": {rollout, `"command"`, ""}, "kind": {rollout, `"embedding"`, ""}, "command": {rollout, `["sleep", "1"]`, ""},
 		"gpus": {rollout, `"1/2"`, ""}, "pool": {rollout, `"main"`, ""}, "image": {rollout, `"image"`, ""}, "env": {rollout, `["A=b"]`, ""},
@@ -138,7 +140,7 @@ func (d settingsDriver) start(spec apitype.ModelSpec) *Serving {
 }
 
 func (d settingsDriver) basesOf(spec apitype.ModelSpec) []apitype.ModelSpec {
-	if spec.Base == "" {
+	if spec.Base == "" && !spec.IsSelector() {
 		return nil
 	}
 	return d.bases
@@ -161,12 +163,18 @@ func (d settingsDriver) change(s *Serving, spec apitype.ModelSpec) error {
 
 // observe lets the model's latest revision answer, and returns what the endpoint and the clients then have of it.
 func (d settingsDriver) observe(s *Serving) string {
-	m := s.described("m")
-	if m.metadataRead != nil {
-		m.metadataRead.wait(d.t.Context())
+	names := []string{"m"}
+	if def := catalog.Find(s.store.all(), "m"); def.IsSelector() {
+		names = def.AllTargets()
 	}
-	m = s.described("m")
-	s.storeTried(event.RevisionTried{Model: "m", Launch: cmp.Or(m.AdapterID, m.Launch)})
+	for _, name := range names {
+		m := s.described(name)
+		if m.metadataRead != nil {
+			m.metadataRead.wait(d.t.Context())
+		}
+		m = s.described(name)
+		s.storeTried(event.RevisionTried{Model: name, Launch: cmp.Or(m.AdapterID, m.Launch)})
+	}
 	s.syncEndpoint()
 	all := s.Models("", true)
 	listed := all[slices.IndexFunc(all, func(m apitype.Model) bool { return m.ID == "m" })]

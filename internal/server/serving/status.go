@@ -44,7 +44,7 @@ func (s *Serving) Models(tenant string, includeSpec bool) []apitype.Model {
 		m.Unlisted = def.Unlisted
 		m.ContextLength = def.ContextLength
 		m.Usage = s.usage.forModel(def.Name, tenant)
-		if served := s.endpoint.Catalogue().Find(def.Name, ""); served != nil {
+		if served := s.endpoint.Catalogue().Find(def.Name, ""); served != nil && !def.IsSelector() {
 			m.Kind, m.ContextLength = served.ListedKind, served.ListedContext
 			if m.State == string(phase.Cold) {
 				m.Reason = cmp.Or(m.Reason, served.FilesReason, s.whyNoNode(served))
@@ -62,6 +62,7 @@ func (s *Serving) Models(tenant string, includeSpec bool) []apitype.Model {
 		}
 		out = append(out, m)
 	}
+	s.describeSelectors(out, all, visible, tenant)
 	return out
 }
 
@@ -115,20 +116,28 @@ func (s *Serving) AwakeByWorker() map[uint64][]string {
 	return out
 }
 
-// findStored implements openai.Gateway.FindStored.
+// findStored implements openai.Gateway.FindStored. A selector's request counts for its first target.
 func (s *Serving) findStored(name, tenant string) string {
 	all := s.store.all()
-	for _, def := range all {
-		if (def.Name == name || slices.Contains(def.Aliases, name)) && catalog.VisibleTo(tenant, all)[def.Name] {
-			return def.Name
+	def, visible := catalog.Owner(all, name), catalog.VisibleTo(tenant, all)
+	if def == nil || !visible[def.Name] {
+		return ""
+	}
+	for _, name := range def.Targets {
+		if target := catalog.UsableTarget(all, visible, name); target != nil {
+			return target.Name
 		}
 	}
-	return ""
+	return def.Name
 }
 
 // Fit says how a model fits the pool's GPUs. It is nil for a model that cannot be served.
 func (s *Serving) Fit(name string) *apitype.ModelFit {
-	all, _ := s.resolver.resolveAll(s.store.all())
+	stored := s.store.all()
+	if def := catalog.Find(stored, name); def != nil && def.IsSelector() {
+		return selectorFit(def)
+	}
+	all, _ := s.resolver.resolveAll(stored)
 	for _, d := range all {
 		if d.Name == name {
 			fit := s.fit(d, all)

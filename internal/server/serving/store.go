@@ -67,6 +67,9 @@ func now() work.Time { return work.TimeOf(time.Now()) }
 
 // newStored makes a candidate for the next revision of a model. old is nil for a new one.
 func newStored(spec apitype.ModelSpec, user *work.User, old *catalog.Model) catalog.Model {
+	if spec.IsSelector() { // It runs nothing.
+		user = nil
+	}
 	def := catalog.Model{
 		Definition: catalog.Definition{ModelSpec: spec, ReadsWrappers: true, User: user, Revision: rand.Text()},
 		Created:    time.Now().UTC().Truncate(time.Second),

@@ -23,6 +23,8 @@ type usage struct {
 	mu      sync.Mutex
 	byModel usageTable
 	dirty   bool // there are unsaved changes
+
+	choices choiceCounts
 }
 
 // usageTable is indexed by model, then by tenant.
@@ -48,6 +50,9 @@ func (u *usage) add(c openai.Caller, x openai.Usage) {
 	}
 	if x.MetSLOs() {
 		delta.Good = 1
+	}
+	if x.Selector != "" {
+		u.choices.add(x)
 	}
 	u.mu.Lock()
 	defer u.mu.Unlock()
@@ -100,6 +105,7 @@ func (u *usage) callers(model string) (all []openai.Caller) {
 // archiveModel moves the usage of a removed model to the name "MODEL (removed)". A new model of the same name starts
 // from zero, and the totals of keys and tenants do not shrink.
 func (u *usage) archiveModel(model string) {
+	u.choices.forgetModel(model)
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	for _, t := range u.byModel[model] { // map order is irrelevant: a sum
@@ -113,6 +119,7 @@ func (u *usage) archiveModel(model string) {
 // ForgetTenant moves the usage of a removed tenant to the name "TENANT (removed)", so that a new tenant of the same
 // name does not see it.
 func (u *usage) ForgetTenant(name string) {
+	u.choices.forgetTenant(name)
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	for model, tenants := range u.byModel { // map order is irrelevant: a sum

@@ -1,0 +1,56 @@
+package catalog
+
+import "slices"
+
+// Names returns the model's name and its aliases.
+func (def *Definition) Names() []string { return append([]string{def.Name}, def.Aliases...) }
+
+// Owner returns the model that has a name or alias, or nil. A name wins over another model's alias.
+func Owner(all []Model, name string) *Model {
+	if def := Find(all, name); def != nil {
+		return def
+	}
+	for i := range all {
+		if slices.Contains(all[i].Aliases, name) {
+			return &all[i]
+		}
+	}
+	return nil
+}
+
+// SameForm reports whether one definition can stand in for another: both have engines, or are adapters of one base, or are
+// selectors. A change of form begins a new history.
+func (def *Definition) SameForm(other *Definition) bool {
+	return def.Base == other.Base && def.IsSelector() == other.IsSelector()
+}
+
+// With returns the models as they are once some have been added or replaced.
+func With(all []Model, changed ...Model) []Model {
+	all = slices.Clone(all)
+	for _, def := range changed {
+		if old := Find(all, def.Name); old != nil {
+			*old = def
+		} else {
+			all = append(all, def)
+		}
+	}
+	return all
+}
+
+// SelectorOf returns a selector that has a name among its targets or in its split, or nil.
+func SelectorOf(all []Model, target string) *Model {
+	for i := range all {
+		if def := &all[i]; def.IsSelector() && slices.Contains(def.AllTargets(), target) {
+			return def
+		}
+	}
+	return nil
+}
+
+// UsableTarget returns the model that a selector's target names, if it is among the visible ones. Otherwise it returns nil.
+func UsableTarget(all []Model, visible map[string]bool, name string) *Model {
+	if def := Owner(all, name); def != nil && !def.IsSelector() && visible[def.Name] {
+		return def
+	}
+	return nil
+}

@@ -1,0 +1,236 @@
+package endpoint
+
+import (
+	"cmp"
+	"errors"
+	"math"
+	"slices"
+	"sync/atomic"
+
+	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/schedule/event"
+	"github.com/gpupool/gpupool/internal/models/selector"
+)
+
+// A request to a selector has one ticket, whose model changes. The loop chooses that model in the same turn in which it
+// queues the request, so that the requests of a burst see each other. Package selector has the rules.
+
+// Target is a model under the name by which a selector knows it.
+type Target struct {
+	Name  string
+	Model *Model
+}
+
+// Selection describes a request to a selector.
+type Selection struct {
+	Selector *Model
+	Tenant   string // whose models may answer; "" means all
+	Bucket   int    // see selector.Bucket
+	Turn     selector.Turn
+
+	OnlyCounts   bool // it counts tokens, so it follows its conversation but is no turn of it
+	StoresScopes bool // the owner of the ticket handles ErrNewScope
+}
+
+// Choice is the target that a request has now.
+type Choice struct {
+	Target
+	IsFirst bool // among the selector's targets that the tenant may use; a model of its split goes before that
+	IsLast  bool // no other is left to try
+	Skipped []selector.Skip
+}
+
+var (
+	// ErrNewScope asks the owner of a ticket to store its Scope with the chosen model, and then to wait again.
+	ErrNewScope = errors.New("the model has not had a request from this scope")
+	// ErrNoTarget means that the selector has lost the targets which the request had yet to try.
+	ErrNoTarget = errors.New("the selector has no target left for this request")
+)
+
+// selection is the state of a request to a selector.
+type selection struct {
+	choice atomic.Pointer[Choice] // only the loop writes it
+
+	// Only the loop accesses the remaining fields.
+	Selection
+	previous   string   // see selector.Request
+	tried      []string // targets that have failed the request
+	failure    string   // the reason of the last of those, until the next is chosen
+	queuedAt   work.Time
+	hasMoved   bool
+	firstModel string // see Choice.IsFirst
+}
+
+// Select makes the ticket that of a request to a selector. Call it before WaitForEngine, which then chooses the model.
+func (t *Ticket) Select(s Selection) { t.selection = &selection{Selection: s} }
+
+// Choice returns the request's present target, or nil if none has been chosen yet.
+func (t *Ticket) Choice() *Choice { return t.selection.choice.Load() }
+
+// PassOver reports that the present target has failed the request. The next WaitForEngine chooses among the others.
+func (t *Ticket) PassOver(reason string) {
+	t.e.runInLoop(func() {
+		s := t.selection
+		s.tried, s.failure = append(s.tried, t.Choice().Name), reason
+		t.withdraw()
+	})
+}
+
+// options lists the targets that may still answer. It reads the selector again, since a request of a batch may have
+// waited for hours.
+func (t *Ticket) options() selector.Request {
+	s, all := t.selection, t.e.Catalogue()
+	if m := all.Find(s.Selector.Name, ""); m != nil && m.IsSelector() {
+		s.Selector = m
+	}
+	s.firstModel = all.FirstTarget(s.Selector, s.Tenant).Name
+	r := selector.Request{Order: selector.Order(s.Selector.Targets, s.Selector.Split, s.Bucket), Previous: s.previous}
+	r.Order = slices.DeleteFunc(r.Order, func(name string) bool {
+		return all.FindTarget(name, s.Tenant) == nil || slices.Contains(s.tried, name)
+	})
+	r.Patience, _ = s.Selector.ParsePatience() // The server has checked it.
+	if t.arrival.Backlog {
+		r.Patience = -1
+	}
+	return r
+}
+
+// selectTarget gives the request a target unless it has one, and reports whether it can be queued for that. Otherwise its
+// owner has been told why not.
+func (t *Ticket) selectTarget() bool {
+	s, e := t.selection, t.e
+	if (t.Choice() == nil || s.failure != "") && !t.choose() {
+		t.respond(reply{err: ErrNoTarget})
+		return false
+	}
+	base := e.models[t.arrival.Model]
+	switch {
+	case e.isUnready(t.Model):
+		t.refuseStart(t.Model.WhyUnready())
+	case s.StoresScopes && t.Scope != "" && base != nil && base.TracksScopes && !base.Scopes.Includes(t.Scope):
+		t.withdraw()
+		t.respond(reply{err: ErrNewScope})
+	default:
+		return true
+	}
+	return false
+}
+
+// choose reports false if no target is left.
+func (t *Ticket) choose() bool {
+	s, e := t.selection, t.e
+	var skipped []selector.Skip
+	if failed := t.Choice(); failed == nil {
+		s.previous = e.conversations.Previous(e.now(), s.Turn)
+	} else {
+		skipped = []selector.Skip{{Target: failed.Name, Reason: s.failure}}
+	}
+	r := t.options()
+	if len(r.Order) == 0 {
+		return false
+	}
+	name := s.firstModel
+	if s.failure != selector.Rejected || !slices.Contains(r.Order, name) {
+		var passed []selector.Skip
+		name, passed = selector.Choose(r, e.outlookOf)
+		skipped = append(skipped, passed...)
+	}
+	return t.setTarget(name, r, skipped)
+}
+
+// setTarget changes the model of a ticket that is not queued. It reports false if that model has just been removed.
+func (t *Ticket) setTarget(name string, r selector.Request, skipped []selector.Skip) bool {
+	s, e, now := t.selection, t.e, t.e.now()
+	m := e.Catalogue().FindTarget(name, s.Tenant)
+	if m == nil {
+		return false
+	}
+	next := &Choice{Target: Target{name, m}, IsFirst: name == s.firstModel, IsLast: len(r.Order) == 1, Skipped: skipped}
+	if before := t.Choice(); before != nil { // Each target is listed once, with its latest reason.
+		isOutdated := func(old selector.Skip) bool {
+			return old.Target == name || slices.ContainsFunc(skipped, func(x selector.Skip) bool { return x.Target == old.Target })
+		}
+		next.Skipped = append(slices.DeleteFunc(slices.Clone(before.Skipped), isOutdated), skipped...)
+	}
+	s.choice.Store(next)
+	s.failure, s.queuedAt = "", now
+	t.Model, t.arrival.Model, t.fellBack = m, m.engineName(), false
+
+	if !s.OnlyCounts {
+		e.conversations.Record(now, s.Turn, name)
+	}
+	if isNew := !slices.Contains(r.Order, s.previous); isNew {
+		e.wishes.Add(now, skipped, r.Patience)
+	}
+	return true
+}
+
+// isUnready reports whether a model can neither start nor use an engine that it already has.
+func (e *Endpoint) isUnready(m *Model) bool {
+	return m.UnreadyReason != "" && (m.Base != "" || !e.hasEngine(m.Name))
+}
+
+func (e *Endpoint) outlookOf(target string) schedule.Outlook {
+	return e.outlookBy(e.Scheduler.Outlook, target)
+}
+
+func (e *Endpoint) outlookBy(ask func(work.Time, string) schedule.Outlook, target string) schedule.Outlook {
+	m := e.Catalogue().FindTarget(target, "")
+	if m == nil || e.isUnready(m) {
+		return schedule.Outlook{Wait: math.MaxInt64, Failing: true}
+	}
+	return ask(e.now(), m.engineName())
+}
+
+// moveQueued gives other targets to the requests that selector.Move picks, oldest first. It runs every watchInterval.
+func (e *Endpoint) moveQueued() {
+	var queued []*Ticket
+	for _, t := range e.tickets { // map order is irrelevant: sorted below
+		if t.selection != nil && t.worker == nil && !t.selection.hasMoved {
+			queued = append(queued, t)
+		}
+	}
+	slices.SortFunc(queued, func(a, b *Ticket) int { return cmp.Compare(a.arrival.Request, b.arrival.Request) })
+	known := map[string]schedule.Outlook{}
+	outlookOf := func(target string) schedule.Outlook {
+		if _, ok := known[target]; !ok {
+			known[target] = e.outlookOf(target)
+		}
+		return known[target]
+	}
+	for _, t := range queued {
+		if e.tickets[t.arrival.Request] == nil || t.worker != nil { // An earlier move has had it refused or dispatched.
+			continue
+		}
+		s, r, present := t.selection, t.options(), t.Choice().Name
+		if name, reason := selector.Move(r, present, e.now().Sub(s.queuedAt), outlookOf); name != "" {
+			t.withdraw()
+			s.hasMoved = t.setTarget(name, r, []selector.Skip{{Target: present, Reason: reason}})
+			t.queue()
+			clear(known)
+		}
+	}
+}
+
+// grantWish loads a target that new conversations have passed over, if its time has come. It runs every watchInterval.
+func (e *Endpoint) grantWish() {
+	name := e.wishes.Due(e.now(), func(target string) schedule.Outlook { return e.outlookBy(e.control.OutlookWithPool, target) })
+	m := e.Catalogue().FindTarget(name, "")
+	if name == "" || m == nil {
+		return
+	}
+	t := e.NewTicket(m, event.RequestArrived{IsLoadCommand: true, KeepsBackoff: true})
+	t.queue()
+	go func() {
+		_, _ = t.await(e.ctx) // A failure shows in the model's status.
+		t.Finish()
+	}()
+}
+
+// dropWishes forgets the wishes for the models that no selector of a catalogue names.
+func (e *Endpoint) dropWishes(c *Catalogue) {
+	e.wishes.Drop(func(target string) bool {
+		return !slices.ContainsFunc(c.All, func(m *Model) bool { return m.IsSelector() && slices.Contains(m.AllTargets(), target) })
+	})
+}
