@@ -25,7 +25,7 @@ type Options struct {
 
 // Config is a converted configuration.
 type Config struct {
-	Models []*Model // in the order of the file
+	Models []*Model // in the order of the file, with the selectors last
 	Notes  []Note
 }
 
@@ -51,7 +51,8 @@ type converter struct {
 	globalTTL    int // seconds
 	startTimeout int // seconds
 	noteIndex    map[noteKey]int
-	byName       map[string]*Model // by name or alias
+	byName       map[string]*Model // by name or alias; a selector's name gives its first target
+	selectors    []*Model
 }
 
 type noteKey struct {
@@ -91,6 +92,7 @@ func Parse(path string, b []byte, o Options) (*Config, error) {
 	if err := global.convertRouting(root); err != nil {
 		return nil, err
 	}
+	c.Models = append(c.Models, c.selectors...)
 	for _, m := range c.Models {
 		m.Err = cmp.Or(m.Err, m.Spec.CheckForm())
 	}

@@ -57,9 +57,10 @@ func TestSamples(t *testing.T) {
 		"anchors.yaml": {[]apitype.ModelSpec{
 			{Name: "org/writer:q4", Command: []string{"sh", "-c", `exec ./llama-server -m "models/small.gguf" -c 512 --port ${PORT}`}, Dir: dir,
 				Env: []string{"OMP_NUM_THREADS=1"}, TTL: "120s", ContextLength: 512},
-			{Name: "editor", Command: []string{"env", "CUDA_VISIBLE_DEVICES=0", server, "-m", weights, "-c", "512", "--port", "${PORT}"}, Dir: dir, Aliases: []string{"auto"},
+			{Name: "editor", Command: []string{"env", "CUDA_VISIBLE_DEVICES=0", server, "-m", weights, "-c", "512", "--port", "${PORT}"}, Dir: dir,
 				StopCommand: []string{"kill", "-INT", "${PID}"}, Env: []string{"OMP_NUM_THREADS=1"}, TTL: "30s", ContextLength: 512},
-		}, "x-defaults apiKeys capabilities.tools selectors.auto routing.router"},
+			{Name: "auto", Targets: []string{"editor", "org/writer:q4"}},
+		}, "x-defaults apiKeys capabilities.tools selectors.auto selectors.auto routing.router"},
 	} {
 		b, err := os.ReadFile(filepath.Join("testdata", file))
 		if err != nil {
@@ -280,5 +281,30 @@ func TestHealthPath(t *testing.T) {
 		if m, _ := parseModel(t, `cmd: "x ${PORT}", checkEndpoint: `+endpoint); m.Err != nil || m.Spec.Health != want {
 			t.Errorf("%s: got %q, error %v, want %q", endpoint, m.Spec.Health, m.Err, want)
 		}
+	}
+}
+
+func TestSelectorsStayAliasesWhereTheyMust(t *testing.T) {
+	c, err := Parse("f.yaml", []byte(`
+models:
+  a: {cmd: "x ${PORT}", aliases: [first]}
+  b: {cmd: "x ${PORT}"}
+  v: {cmd: "llama-server --embeddings --port ${PORT}"}
+selectors:
+  spills: {strategy: spillover, targets: [first, b], settings: {spillover: 4}, unlisted: true}
+  pinned: {strategy: pin, targets: [b, a]}
+  vectors: {strategy: warm, targets: [v]}
+  nested: {strategy: warm, targets: [spills]}
+`), options("/nowhere"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	var got []string
+	for _, m := range c.Models {
+		got = append(got, fmt.Sprint(m.Spec.Name, m.Spec.Aliases, m.Spec.Targets, m.Spec.Unlisted))
+	}
+	want := []string{"a[first] [] false", "b[pinned] [] false", "v[vectors] [] false", "spills[] [first b] true"}
+	if !slices.Equal(got, want) || !strings.Contains(notesOf(c), "not at a count of requests") || !strings.Contains(notesOf(c), "selectors.nested []: ignored") {
+		t.Errorf("got %q with the notes\n%s", got, notesOf(c))
 	}
 }

@@ -17,6 +17,9 @@ import (
 func (m *Model) Fields() []string {
 	fields := []string{"aliases", "command", "context_length", "dir", "env", "health", "parallel", "presets",
 		"set_params", "start_timeout", "stop_command", "strip_params", "ttl", "unlisted", "unloads", "upstream_name"}
+	if m.Spec.IsSelector() {
+		fields = []string{"targets", "unlisted"}
+	}
 	// Add every other field that the import has set, such as gpus or pinned.
 	fields = append(fields, m.Spec.Diff(apitype.ModelSpec{Name: m.Spec.Name})...)
 	slices.Sort(fields)

@@ -105,30 +105,3 @@ func (s section) convertGroups(groups *input.Node) error {
 	}
 	return nil
 }
-
-// convertSelectors makes each selector an alias of its first local target, so that clients keep working.
-// A selector is a name that llama-swap routes to one of several models. A local target is a model of this file.
-func (s section) convertSelectors(selectors *input.Node) error {
-	if !selectors.Null && selectors.Kind != input.Mapping {
-		return selectors.Errorf("selectors: expected names, each with its targets")
-	}
-	for _, e := range selectors.Entries {
-		var targets []string
-		name, setting := e.Key.Text, "selectors."+e.Key.Text
-		if err := s.decodeValue(child(e.Value, "targets"), setting+".targets", &targets); err != nil {
-			return err
-		}
-		for len(targets) > 0 && s.byName[targets[0]] == nil {
-			targets = targets[1:]
-		}
-		if len(targets) == 0 || s.byName[name] != nil {
-			s.note(setting, "ignored: expected an unused name, and a target that is a model of this file")
-			continue
-		}
-		m := s.byName[targets[0]]
-		s.byName[name] = m
-		addAlias(&m.Spec, name, m.Spec.Presets[targets[0]])
-		s.note(setting, "imported as an alias of %s, without its strategy and other targets", targets[0])
-	}
-	return nil
-}

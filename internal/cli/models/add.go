@@ -21,7 +21,7 @@ func (a *app) modelAdd() *cobra.Command {
 	var from source
 	c := &cobra.Command{
 		Use:   "add {[NAME] SOURCE [-- FLAG...] | NAME -- COMMAND [ARG...]}",
-		Short: "Add a model or a LoRA adapter, or replace it",
+		Short: "Add a model, a LoRA adapter or a selector, or replace it",
 		Args:  cobra.MinimumNArgs(1),
 		Long: `Adds a model behind the endpoint. SOURCE is OWNER/NAME[@REVISION][:QUANTIZATION] or a URL of Hugging
 Face, a GGUF file, a model's directory or a name in Ollama's local store: gpupool downloads it,
@@ -31,14 +31,16 @@ The engine gets this shell's PATH and its CUDA and NCCL settings.
 
 gpupool checks the program, the files, the secrets and the Unix user. It sizes the engine so that
 several share a GPU; memory flags in COMMAND win. A LoRA adapter has --base and --adapter in place
-of a command.`,
+of a command. A selector has --targets: each of its requests goes to the first of those models that
+can answer soon, and to the next if that fails.`,
 		Example: `  gpupool models add Qwen/Qwen3-8B
   gpupool models add chat Qwen/Qwen3-8B -- --max-model-len 16384
   gpupool models add small ./small.gguf --ttl 10m
   gpupool models add chat --wait -- vllm serve Qwen/Qwen3-8B --port '$PORT'
-  gpupool models add sql --base chat --adapter ./sql-lora`,
+  gpupool models add sql --base chat --adapter ./sql-lora
+  gpupool models add auto --targets big,small`,
 		PreRunE: func(c *cobra.Command, args []string) (err error) {
-			if flags.spec.Base == "" && flags.spec.Adapter == "" { // It is not a LoRA adapter.
+			if flags.spec.Base == "" && flags.spec.Adapter == "" && !flags.spec.IsSelector() { // It has an engine of its own.
 				if from, args, err = splitSource(args, c.ArgsLenAtDash()); err != nil {
 					return err
 				}
@@ -78,7 +80,9 @@ func (a *app) addModel(ctx context.Context, api *client.Client, s apitype.ModelS
 		s.Tenants = before.Spec.Tenants
 		fmt.Fprintf(&notes, "note: it stays restricted to %s; models set --unset for opens it to all tenants\n", strings.Join(s.Tenants, ", "))
 	}
-	keepRaisedContext(before, &s)
+	if !s.IsSelector() {
+		keepRaisedContext(before, &s)
+	}
 	m, err := api.PutModel(ctx, s)
 	a.endHold()
 	if err == nil {

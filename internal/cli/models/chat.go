@@ -95,6 +95,8 @@ type chat struct {
 	api      *client.Client
 	model    string
 	messages []chatMessage
+
+	isSelector bool // set by reportWait
 }
 
 // converse answers lines from a terminal until they end. An error ends only its own answer.
@@ -134,6 +136,9 @@ func (c *chat) ask(ctx context.Context, prompt string) error {
 	defer body.Close()
 	out := answerPrinter{out: c.Out, notes: c.Err, onFirst: stopReports}
 	err = out.print(body)
+	if c.isSelector && out.model != "" {
+		c.PrintErrln("gpupool: answered by", format.Printable(out.model))
+	}
 	if answer := out.answer.String(); answer != "" {
 		c.messages = slices.Concat(messages, []chatMessage{{"assistant", answer}})
 	}
@@ -155,7 +160,8 @@ func plainError(ctx context.Context, err error) error {
 func (c *chat) reportWait(ctx context.Context) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	var reports sync.WaitGroup
-	if m, err := c.api.Model(ctx, c.model); err == nil && m.State != "awake" {
+	m, err := c.api.Model(ctx, c.model)
+	if c.isSelector = m.IsSelector(); err == nil && m.State != "awake" {
 		verb := map[string]string{"asleep": "waking", "cold": "starting"}[m.State]
 		c.PrintErrf("gpupool: %s %s\n", verb, m.ID)
 		began, shown := time.Now(), ""

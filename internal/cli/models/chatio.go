@@ -28,6 +28,7 @@ func plainText(text string) string {
 
 // chatChunk is an event of a streamed chat completion.
 type chatChunk struct {
+	Model   string `json:"model"`
 	Choices []struct {
 		Delta struct {
 			Content          string `json:"content"`
@@ -48,6 +49,7 @@ type answerPrinter struct {
 	onFirst    func() // is called before anything is printed
 
 	answer   strings.Builder
+	model    string    // that has answered
 	openLine io.Writer // the stream whose last line has not ended, or nil
 }
 
@@ -64,6 +66,7 @@ func (p *answerPrinter) print(events io.Reader) error {
 		case chunk.Error != nil:
 			return errors.New(chunk.Error.Message)
 		case len(chunk.Choices) > 0:
+			p.model = cmp.Or(chunk.Model, p.model)
 			choice := chunk.Choices[0]
 			text := choice.Delta.Content + choice.Message.Content
 			p.answer.WriteString(text)

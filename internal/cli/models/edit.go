@@ -21,6 +21,10 @@ import (
 func (a *app) editCommand(ctx context.Context, api *client.Client, before apitype.Model, u *apitype.ModelUpdate, from source) (err error) {
 	old, given := *before.Definition, u.Spec.Command
 	onlyFlags := strings.HasPrefix(cmp.Or(given...), "-")
+	if old.IsSelector() && (len(given) > 0 || from != source{}) { // This refusal comes before any download.
+		return cmdenv.Usagef("%s is a selector and has no engine of its own: change one of its targets (%s), or replace it with gpupool models add",
+			old.Name, strings.Join(old.AllTargets(), ", "))
+	}
 	if old.Base != "" || len(given) > 0 && !onlyFlags && from == (source{}) { // A whole command stands for itself.
 		return nil
 	}

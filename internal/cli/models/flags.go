@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -23,6 +24,7 @@ type modelFlags struct {
 	spec                apitype.ModelSpec
 	stopCommand, copies string
 	params, presets     []string
+	defaults, split     []string
 	nodeLabels          []string
 	wait                bool
 }
@@ -34,9 +36,10 @@ func (m *modelFlags) register(c *cobra.Command) {
 		cmdenv.FlagGroups: `Engine: engine kind user dir secret health stop-command
 Container and placement: image volume network pool node-selector
 LoRA adapters: base adapter
+Selectors: targets patience split
 Replicas and SLOs: copies parallel unloads first-token next-token
 Timeouts: start-timeout wait-timeout stall-timeout
-Requests and the model list: param preset strip upstream-name context-length unlisted`,
+Requests and the model list: default param preset strip upstream-name context-length unlisted`,
 	}
 	f.SetInterspersed(true)
 	f.BoolVar(&m.wait, "wait", false, "load the model now, and show its output until it is ready")
@@ -46,6 +49,9 @@ Requests and the model list: param preset strip upstream-name context-length unl
 	f.BoolVar(&s.FP8, "fp8", false, "quantise the weights to FP8 as they load (vLLM and SGLang); it changes outputs")
 	f.StringVar(&s.Base, "base", "", "for a LoRA adapter: the model whose engines load it")
 	f.StringVar(&s.Adapter, "adapter", "", "for a LoRA adapter: its PEFT directory, GGUF file or Hugging Face ID")
+	f.StringSliceVar(&s.Targets, "targets", nil, "for a selector: the models that answer for it, best first, such as big,small")
+	f.StringVar(&s.Patience, "patience", "", "for a selector: the extra wait that a better target is worth, or none (default 5s)")
+	f.StringSliceVar(&m.split, "split", nil, "for a selector: a model that goes first for a share of the conversations, MODEL=PERCENT")
 	f.StringVar(&s.Pool, "pool", "", "pool to run in (default: the first)")
 	f.StringSliceVar(&m.nodeLabels, "node-selector", nil, "on Kubernetes: a label that its nodes must have, KEY=VALUE")
 	f.StringVar(&s.Image, "image", "", "container image of the engine")
@@ -74,6 +80,7 @@ Requests and the model list: param preset strip upstream-name context-length unl
 	f.IntVar(&s.ContextLength, "context-length", 0, "raise a context that gpupool chose; otherwise the most that /v1/models lists")
 	f.StringVar(&s.UpstreamName, "upstream-name", "", "model name to send to the engine (default: the one that it lists)")
 	f.StringSliceVar(&s.StripParams, "strip", nil, "parameter to remove from each request")
+	f.StringArrayVar(&m.defaults, "default", nil, "parameter for each request that lacks it: KEY=JSON, or KEY=TEXT")
 	f.StringArrayVar(&m.params, "param", nil, "parameter to set in each request: KEY=JSON, or KEY=TEXT")
 	f.StringArrayVar(&m.presets, "preset", nil, "add an alias that sets a parameter: ALIAS:KEY=JSON")
 }
@@ -81,13 +88,14 @@ Requests and the model list: param preset strip upstream-name context-length unl
 // modelField is the JSON key of the field of apitype.ModelSpec that a flag sets.
 func modelField(flag string) string {
 	irregular := map[string]string{
-		"alias":  "aliases",
-		"secret": "secrets",
-		"for":    "tenants",
-		"volume": "volumes",
-		"strip":  "strip_params",
-		"param":  "set_params",
-		"preset": "presets",
+		"alias":   "aliases",
+		"secret":  "secrets",
+		"for":     "tenants",
+		"volume":  "volumes",
+		"strip":   "strip_params",
+		"param":   "set_params",
+		"preset":  "presets",
+		"default": "default_params",
 	}
 	return cmp.Or(irregular[flag], strings.ReplaceAll(flag, "-", "_"))
 }
@@ -105,7 +113,7 @@ func (m *modelFlags) parse(args []string) (apitype.ModelSpec, error) {
 	if m.stopCommand != "" {
 		s.StopCommand = []string{"sh", "-c", m.stopCommand}
 	}
-	for _, timeout := range []*string{&s.StartTimeout, &s.WaitTimeout, &s.StallTimeout} {
+	for _, timeout := range []*string{&s.StartTimeout, &s.WaitTimeout, &s.StallTimeout, &s.Patience} {
 		*timeout = cmdenv.APIDuration(*timeout)
 	}
 	if s.TTL == "none" {
@@ -118,12 +126,12 @@ func (m *modelFlags) parse(args []string) (apitype.ModelSpec, error) {
 		}
 		s.NodeSelector = merged(s.NodeSelector, map[string]string{key: value})
 	}
-	for _, text := range m.params {
-		key, value, ok := strings.Cut(text, "=")
-		if !ok {
-			return s, cmdenv.Usagef("--param: expected KEY=VALUE, such as temperature=0.7, got %q", text)
-		}
-		s.SetParams = merged(s.SetParams, map[string]any{key: jsonOrText(value)})
+	var errs [3]error
+	s.SetParams, errs[0] = parseParams("--param", m.params)
+	s.DefaultParams, errs[1] = parseParams("--default", m.defaults)
+	s.Split, errs[2] = parseSplit(m.split)
+	if err := cmp.Or(errs[:]...); err != nil {
+		return s, err
 	}
 	for _, text := range m.presets {
 		target, value, ok := strings.Cut(text, "=")
@@ -135,6 +143,29 @@ func (m *modelFlags) parse(args []string) (apitype.ModelSpec, error) {
 	}
 	argsErr := addArguments(&s, args)
 	return s, argsErr
+}
+
+func parseParams(flag string, entries []string) (params map[string]any, _ error) {
+	for _, text := range entries {
+		key, value, ok := strings.Cut(text, "=")
+		if !ok {
+			return nil, cmdenv.Usagef("%s: expected KEY=VALUE, such as temperature=0.7, got %q", flag, text)
+		}
+		params = merged(params, map[string]any{key: jsonOrText(value)})
+	}
+	return params, nil
+}
+
+func parseSplit(entries []string) (split map[string]int, _ error) {
+	for _, text := range entries {
+		at := strings.LastIndexByte(text, '=') // A model's name may have one too.
+		share, err := strconv.Atoi(strings.TrimSuffix(text[at+1:], "%"))
+		if _, repeated := split[text[:max(at, 0)]]; at < 1 || err != nil || repeated {
+			return nil, cmdenv.Usagef("--split: expected MODEL=PERCENT with a whole number and each model once, such as new=5, got %q", text)
+		}
+		split = merged(split, map[string]int{text[:at]: share})
+	}
+	return split, nil
 }
 
 // hubAdapter returns the source of --adapter if it names a Hugging Face repository, and otherwise the zero value.

@@ -1,6 +1,7 @@
 package models
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -52,7 +53,7 @@ func (a *app) modelImport() *cobra.Command {
 		Short: "Add the models of a llama-swap configuration",
 		Args:  cobra.ExactArgs(1),
 		Long: `Adds each model of a llama-swap configuration with its command, macros, aliases, environment, TTL,
-health path and request filters, and lists every setting that was dropped or changed.
+health path and request filters, and its selectors. It lists every setting that was dropped or changed.
 
 Importing again updates the models that differ from the file. It keeps what the file cannot
 express, such as their tenants, and removes nothing. ${env.NAME} comes from this shell.
@@ -114,12 +115,13 @@ func (a *app) importModels(ctx context.Context, path string, flags importFlags) 
 		}
 	}
 	for _, m := range config.Models {
-		m.Spec.Pool = flags.pool
-		m.Spec.User = flags.user
-		m.Spec.Tenants = flags.tenants
-		m.Spec.Env = slices.Concat(shellEnv, m.Spec.Env)
-		if advice := traceScript(&m.Spec); advice != "" {
-			result.Notes = append(result.Notes, llamaswap.Note{Setting: "cmd", Models: []string{m.Spec.Name}, Message: advice})
+		if m.Spec.Tenants = flags.tenants; !m.Spec.IsSelector() {
+			m.Spec.Pool = flags.pool
+			m.Spec.User = flags.user
+			m.Spec.Env = slices.Concat(shellEnv, m.Spec.Env)
+			if advice := traceScript(&m.Spec); advice != "" {
+				result.Notes = append(result.Notes, llamaswap.Note{Setting: "cmd", Models: []string{m.Spec.Name}, Message: advice})
+			}
 		}
 		result.Models = append(result.Models, importModel(ctx, api, m, flags.dryRun))
 	}
@@ -221,7 +223,7 @@ func (r *importResult) write(w io.Writer, wide bool, width int) {
 		if m.Spec != nil {
 			row[2] = strings.Join(m.Spec.Aliases, ", ")
 			row[3] = m.Spec.TTL
-			row[4] = quoteWords(m.Spec.Command)
+			row[4] = cmp.Or(quoteWords(m.Spec.Command), "--targets "+strings.Join(m.Spec.Targets, ","))
 		}
 		rows = append(rows, row[:len(head)])
 		if m.Error != "" {

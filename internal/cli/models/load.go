@@ -22,7 +22,8 @@ func (a *app) modelLoad() *cobra.Command {
 		Short: "Start or wake a model, and wait until it is ready",
 		Args:  cobra.ExactArgs(1),
 		Long: `Starts or wakes a model as a request would, and shows its engine's output until it is ready. It
-also tries a failed model again at once. The model may sleep later; --pinned keeps it awake.`,
+also tries a failed model again at once. The model may sleep later; --pinned keeps it awake.
+For a selector, it loads the first target.`,
 		RunE: a.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
 			if detach {
 				m, err := api.LoadModel(ctx, args[0])
@@ -44,6 +45,17 @@ also tries a failed model again at once. The model may sleep later; --pinned kee
 
 // loadModel loads a model, and writes its progress and its engine's output to standard error.
 func (a *app) loadModel(ctx context.Context, api *client.Client, name string) (apitype.Model, error) {
+	if m, _ := api.Model(ctx, name); m.IsSelector() { // LoadModel reports any error that matters.
+		if target, err := a.loadEngine(ctx, api, m.Targets[0]); err != nil {
+			return target, err
+		}
+		return api.Model(ctx, name)
+	}
+	return a.loadEngine(ctx, api, name)
+}
+
+// loadEngine is loadModel for a model that is no selector.
+func (a *app) loadEngine(ctx context.Context, api *client.Client, name string) (apitype.Model, error) {
 	progress := &lockedWriter{w: a.Err}
 	began := time.Now()
 	const noPastLines, follow = -1, true
@@ -134,7 +146,7 @@ func (a *app) unloadModels(ctx context.Context, api *client.Client, names []stri
 			return err
 		}
 		for _, m := range models {
-			if m.Base == "" && (m.Spec == nil || !m.Spec.StaysAwake()) { // Skip LoRA adapters and pinned models.
+			if m.Base == "" && !m.IsSelector() && (m.Spec == nil || !m.Spec.StaysAwake()) { // Skip pinned models, and those without engines.
 				names = append(names, m.ID)
 			}
 		}

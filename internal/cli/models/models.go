@@ -113,7 +113,7 @@ func reasonOf(m apitype.Model) string {
 			return m.Reason + "; " + text
 		}
 	}
-	return cmp.Or(text, m.Reason, residentText(m))
+	return cmp.Or(text, m.Reason, residentText(m), selectorText(m))
 }
 
 // residentText counts the replicas that have their GPUs to themselves, or returns "".
@@ -152,7 +152,7 @@ func showWarmUp(w io.Writer, all []apitype.Model) {
 	var warm, starting, cold int
 	for _, m := range all {
 		switch {
-		case m.Base != "" || m.AliasOf != "": // LoRA adapters and aliases have no engines of their own.
+		case m.Base != "" || m.AliasOf != "" || m.IsSelector(): // These have no engines of their own.
 		case m.State != "cold":
 			warm++
 		case slices.ContainsFunc(m.Copies, func(c apitype.ModelCopy) bool { return c.StartS > 0 }):
@@ -220,6 +220,10 @@ func recentRequests(ctx context.Context, api *client.Client, model string) (samp
 }
 
 func showModel(w io.Writer, m apitype.Model, recent []apitype.ModelRequest) {
+	if m.IsSelector() {
+		format.Table(w, nil, selectorRows(m))
+		return
+	}
 	rows := [][]string{{"Model", m.ID}, {"State", stateOf(m)}, {"Requests", fmt.Sprintf("%d running, %d waiting", m.Running, m.Waiting)}}
 	if reason := reasonOf(m); reason != "" {
 		rows = append(rows, []string{"Reason", reason})
@@ -325,6 +329,9 @@ func specRows(m apitype.Model) (rows [][]string) {
 		if row[1] != "" {
 			rows = append(rows, row)
 		}
+	}
+	if len(s.DefaultParams) > 0 {
+		rows = append(rows, []string{"Defaults", fieldText(*s, "default_params")})
 	}
 	if len(s.SetParams) > 0 {
 		rows = append(rows, []string{"Parameters", fieldText(*s, "set_params")})

@@ -28,13 +28,15 @@ func (a *app) modelRequests() *cobra.Command {
 		Args:  cobra.NoArgs,
 		Long: `Shows the last 100 requests of the past day. With -o csv or json it prints the whole log, which
 gpupool lab plan reads. A tenant sees only its own requests. Prompts and answers are never logged.
-Refused requests are logged with their cause, up to 60 a minute for each key.
+Refused requests are logged with their cause, up to 60 a minute for each key. --id searches the
+whole log for a response's X-Request-Id, which OpenAI's SDKs show as request_id.
 
 Times are in seconds. A request waits in the QUEUE, and for its engine to START or WAKE; TTFT
 includes those. PAUSED is how long its engine was swapped out during the answer. IN and OUT are
 tokens, and together the context that it used. TOK/S is the speed of the answer.`,
 		Example: `  gpupool models requests
   gpupool models requests --failed --model chat
+  gpupool models requests --id 5f0c2a9d41b7e863
   gpupool models requests -o csv >requests.csv`,
 		PersistentPreRunE: func(*cobra.Command, []string) error { // overrides the root command's check, which rejects csv
 			return a.CheckOutput("csv")
@@ -52,10 +54,14 @@ tokens, and together the context that it used. TOK/S is the speed of the answer.
 			}
 			if a.Flags.Output == "csv" {
 				return format.CSV(a.Out, only.of(api.ModelRequests(ctx, from)),
-					"at model tenant key key_name status verdict prompt_tokens completion_tokens queue_s start_s wake_s ttft_s paused_s total_s cause")
+					"at model tenant key key_name status verdict prompt_tokens completion_tokens queue_s start_s wake_s ttft_s paused_s total_s cause "+
+						"id selector skipped")
 			}
 			if a.Structured() {
 				return a.printRequests(only.of(api.ModelRequests(ctx, from)))
+			}
+			if only.id != "" {
+				return a.showRequestsWithID(only.of(api.ModelRequests(ctx, from)), only.id)
 			}
 			var last []apitype.ModelRequest
 			total := 0
@@ -78,7 +84,8 @@ tokens, and together the context that it used. TOK/S is the speed of the answer.
 		}),
 	}
 	c.Flags().BoolVar(&only.failed, "failed", false, "only requests that were refused or have failed, with their causes")
-	c.Flags().StringVar(&only.model, "model", "", "only requests for this model")
+	c.Flags().StringVar(&only.model, "model", "", "only requests for this model or selector")
+	c.Flags().StringVar(&only.id, "id", "", "only requests with this X-Request-Id, however old")
 	c.Flags().StringVar(&only.key, "key", "", "only requests with this key, by its name or ID")
 	c.Flags().StringVar(&since, "since", "", "only requests from this time on: 2h or 7d ago, today, or a date")
 	return c
@@ -86,15 +93,15 @@ tokens, and together the context that it used. TOK/S is the speed of the answer.
 
 // requestFilter selects requests. Its zero value selects all.
 type requestFilter struct {
-	failed     bool
-	model, key string
+	failed         bool
+	model, key, id string
 }
 
 func (f requestFilter) matches(r apitype.ModelRequest) bool {
 	hasFailed := r.Status != "ok" && r.Status != "left"
-	isOfModel := f.model == "" || r.Model == f.model
+	isOfModel := f.model == "" || r.Model == f.model || r.Selector == f.model
 	isOfKey := f.key == "" || r.Key == f.key || r.KeyName == f.key
-	return (hasFailed || !f.failed) && isOfModel && isOfKey
+	return (hasFailed || !f.failed) && isOfModel && isOfKey && (f.id == "" || r.ID == f.id)
 }
 
 func (f requestFilter) of(all iter.Seq2[apitype.ModelRequest, error]) iter.Seq2[apitype.ModelRequest, error] {
@@ -105,6 +112,42 @@ func (f requestFilter) of(all iter.Seq2[apitype.ModelRequest, error]) iter.Seq2[
 			}
 		}
 	}
+}
+
+// showRequestsWithID prints every match, since a client may send one ID with several requests. The table lacks the
+// explanations, so they follow it.
+func (a *app) showRequestsWithID(matches iter.Seq2[apitype.ModelRequest, error], id string) error {
+	var all []apitype.ModelRequest
+	var notes [][]string
+	for r, err := range matches {
+		if err != nil {
+			return err
+		}
+		all = append(all, r)
+		if r.Cause != "" {
+			notes = append(notes, []string{arrival(r), "cause", r.Cause})
+		}
+		if len(r.Skipped) > 0 {
+			notes = append(notes, []string{arrival(r), "skipped", r.Skipped.String()})
+		}
+	}
+	if all == nil {
+		a.PrintErrf("no logged request has the ID %q; one that is still running, or whose key was not accepted, is not in this log\n", id)
+		return nil
+	}
+	showRequests(a.Out, a.TableWidth(), all)
+	if notes != nil {
+		format.Table(a.Out, nil, notes)
+	}
+	return nil
+}
+
+// modelColumn names the model of a request, and the selector that chose it.
+func modelColumn(r apitype.ModelRequest) string {
+	if r.Selector != "" {
+		return r.Model + " (via " + r.Selector + ")"
+	}
+	return cmp.Or(r.Model, "–")
 }
 
 // arrival formats the time of a request, with its date if it is over a day ago.
@@ -118,7 +161,7 @@ func arrival(r apitype.ModelRequest) string {
 func showFailures(w io.Writer, all []apitype.ModelRequest) {
 	var rows [][]string
 	for _, r := range all {
-		rows = append(rows, []string{arrival(r), cmp.Or(r.Model, "–"), r.Tenant, cmp.Or(r.KeyName, r.Key), r.Status, cmp.Or(r.Cause, "–")})
+		rows = append(rows, []string{arrival(r), modelColumn(r), r.Tenant, cmp.Or(r.KeyName, r.Key), r.Status, cmp.Or(r.Cause, "–")})
 	}
 	format.Table(w, strings.Fields("TIME MODEL TENANT KEY STATUS CAUSE"), rows)
 }
@@ -167,7 +210,7 @@ func tokensPerSecond(all ...apitype.ModelRequest) string {
 func showRequests(w io.Writer, width int, all []apitype.ModelRequest) {
 	var rows [][]string
 	for _, r := range all {
-		row := []string{arrival(r), cmp.Or(r.Model, "–"), r.Tenant, cmp.Or(r.KeyName, r.Key), r.Status, r.Verdict}
+		row := []string{arrival(r), modelColumn(r), r.Tenant, cmp.Or(r.KeyName, r.Key), r.Status, r.Verdict}
 		numbers := fmt.Sprintf("%d %d %.2f %.2f %.2f %.2f %.2f %.2f",
 			r.Prompt, r.Answer, r.QueueS, r.StartS, r.WakeS, r.TTFTS, r.PausedS, r.TotalS)
 		rows = append(rows, slices.Concat(row, strings.Fields(numbers), []string{cmp.Or(tokensPerSecond(r), "–")}))

@@ -69,7 +69,9 @@ stays awake, and for the last requests of a model that was removed. models show 
 	return unload
 }
 
-func canUnload(m apitype.Model) bool { return m.Base == "" && m.Spec != nil && !m.Spec.StaysAwake() }
+func canUnload(m apitype.Model) bool {
+	return m.Base == "" && !m.IsSelector() && m.Spec != nil && !m.Spec.StaysAwake()
+}
 
 // forceUnload ends the requests of the named models, or of all that can be unloaded if none is named.
 func (a *app) forceUnload(ctx context.Context, api *client.Client, names []string, detach bool) error {

@@ -25,8 +25,8 @@ func (a *app) modelSet() *cobra.Command {
 		Use:   "set NAME [[SOURCE] [-- FLAG...] | -- COMMAND [ARG...]]",
 		Short: "Change some settings of a model and keep the others",
 		Args:  cobra.MinimumNArgs(1),
-		Long: `Changes only what is named. --env, --secret, --param and --preset change single entries; other
-lists, such as --for and --alias, are replaced. An alias of another model moves to this one.
+		Long: `Changes only what is named. --env, --secret, --default, --param and --preset change single entries;
+other lists, such as --for and --split, are replaced. An alias of another model moves to this one.
 SOURCE replaces the weights. Each FLAG is added to the engine's command, or changed there.
 If the last change failed, this one starts from the last revision that worked.
 The old engine serves until the new one answers, and stays if that fails.
@@ -66,7 +66,7 @@ func (a *app) setModel(ctx context.Context, api *client.Client, c *cobra.Command
 	switch {
 	case err != nil:
 		return err
-	case cmdenv.IsNotFound(lookupErr) && !onlyFlags && (len(given.Command) > 0 || given.Base+given.Source != ""): // Add a new model or adapter.
+	case cmdenv.IsNotFound(lookupErr) && !onlyFlags && (len(given.Command) > 0 || given.Base+given.Source != "" || given.IsSelector()): // Add it.
 		if err := finishModelSpec(&given); err != nil {
 			return err
 		}
@@ -222,6 +222,7 @@ func modelUpdate(flags *pflag.FlagSet, before apitype.Model, given apitype.Model
 	u.Spec.Env = mergeEntries(old.Env, given.Env, splitVariable)
 	u.Spec.Secrets = mergeEntries(old.Secrets, given.Secrets, work.SplitSecret)
 	u.Spec.SetParams = merged(old.SetParams, given.SetParams)
+	u.Spec.DefaultParams = merged(old.DefaultParams, given.DefaultParams)
 	u.Spec.Presets = mergedPresets(old.Presets, given.Presets)
 	if len(u.Fields) == 0 {
 		return u, cmdenv.Usagef("nothing to change: give a flag or a command")

@@ -78,3 +78,20 @@ func TestReplacedAliasesAreNamed(t *testing.T) {
 	unittest.Equal(t, "--unset alias", lostAliasesNote(with("a"), with()), "")
 	unittest.Equal(t, "a new model", lostAliasesNote(nil, with("b")), "")
 }
+
+func TestSplitFlag(t *testing.T) {
+	split, err := parseSplit([]string{"new=5", "a=b=10%"})
+	unittest.Contains(t, "parseSplit", err, "")
+	unittest.Equal(t, "split", split, map[string]int{"new": 5, "a=b": 10})
+	for _, entries := range []string{"new", "5", "=5", "new=", "new=0.5", "new=5,new=6"} {
+		_, err := parseSplit(strings.Split(entries, ","))
+		unittest.Contains(t, entries, err, "expected MODEL=PERCENT")
+	}
+}
+
+func TestSelectorTakesNoEngineFlagsOrWeights(t *testing.T) {
+	before := apitype.Model{Definition: &apitype.ModelSpec{Name: "chat", Targets: []string{"big"}}}
+	flags := &apitype.ModelUpdate{Spec: apitype.ModelSpec{Command: []string{"--seed", "1"}}}
+	unittest.Contains(t, "flags", (&app{}).editCommand(t.Context(), nil, before, flags, source{}), "change one of its targets (big)")
+	unittest.Contains(t, "weights", (&app{}).editCommand(t.Context(), nil, before, &apitype.ModelUpdate{}, source{path: "/b"}), "is a selector")
+}
