@@ -39,3 +39,41 @@ func TestModels(t *testing.T) {
 		ok(t, p.admin.DeleteModel(t.Context(), name))
 	}
 }
+
+// TestSelector chats with a selector, whose row and page then show which target has answered.
+func TestSelector(t *testing.T) {
+	hosttest.Long(t)
+	chromium(t)
+	engine, file := hosttest.LanguageModel(t)
+	p := serve(t, "1x2xH100-80GB", "")
+	command := []string{engine, "-m", file, "--port", "$PORT"}
+	for _, spec := range []apitype.ModelSpec{
+		{Name: "big", TTL: "1h", Engine: "llama.cpp", Command: command, DefaultParams: map[string]any{"max_tokens": 4}},
+		{Name: "small", TTL: "1h", Engine: "llama.cpp", Command: command},
+		{Name: "auto", Targets: []string{"big", "small"}, Split: map[string]int{"small": 0}},
+	} {
+		_, err := p.admin.PutModel(t.Context(), spec)
+		ok(t, err)
+	}
+	b := open(t, p, desktop, p.token, "/models")
+	b.sees("2 cold")
+	b.sees("Selector: big, small (split 0 %)")
+	b.click("[data-key=chat-auto]")
+	b.sees("Ask auto")
+	b.keys("What is a GPU?")
+	b.enter()
+	b.sees("big (via auto)")
+	b.until("document.querySelector('.chat .timing')")
+	b.visit("/models")
+	b.until(`/Selector: big 100\s%, small 0\s%/.test(document.querySelector('.targets')?.textContent)`)
+	b.fits("models with a selector")
+	b.visit("/models?model=auto")
+	b.sees("Targets, since the server started")
+	b.sees("via auto")
+	b.fits("a selector")
+	b.accessible("a selector")
+	b.checkConsole()
+	for _, name := range []string{"auto", "big", "small"} {
+		ok(t, p.admin.DeleteModel(t.Context(), name))
+	}
+}

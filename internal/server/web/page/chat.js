@@ -108,12 +108,19 @@ function turnElement(turn, talk, models) {
   const streaming = turn.state === 'streaming';
   return el('div', { class: 'turn', 'aria-busy': String(streaming) },
     el('p', { class: 'question' }, el('span', { class: 'unseen' }, 'You: '), turn.question),
-    el('b', null, turn.model),
+    el('b', { class: 'speaker' }, speaker(turn, models)),
     reasoning && el('details', null, el('summary', null, streaming && !answer ? 'Reasoning…' : 'Reasoning'), el('p', { class: 'dim' }, reasoning)),
     el('div', { class: 'answer' }, markdown(answer)),
     turn.error && el('p', { role: 'alert', class: 'fault banner' }, turn.error),
     el('div', { class: 'row afterword' }, el('span', { class: 'dim' }, statusText(turn, models)), turn.timing && timing(turn.timing, models),
       !talk.running && turn === talk.turns.at(-1) && el('button', { class: 'link', 'data-key': 'retry', onclick: () => talk.retry() }, 'Try again')));
+}
+
+// speaker names the model that has answered, and the selector that chose it.
+function speaker({ model, answeredBy, timing: logged }, models) {
+  const isSelector = logged?.selector || models?.find((m) => m.id === model)?.targets;
+  const target = answeredBy ?? logged?.model;
+  return isSelector && target ? `${target} (via ${model})` : model;
 }
 
 function statusText({ state, answer, reasoning, model }, models) {

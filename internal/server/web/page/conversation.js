@@ -5,7 +5,8 @@ import { call, idempotencyKey, open } from './net.js';
 const storageKey = 'gpupool.chat';
 
 export class Conversation {
-  // A turn is {question, model, answer, reasoning, state, error, timing}. Its state is streaming, done, cut, stopped or failed.
+  // A turn is {question, model, answeredBy, answer, reasoning, state, error, timing}. Its state is streaming, done, cut,
+  // stopped or failed. answeredBy is the model that the response names, which for a selector is one of its targets.
   turns = [];
   model = '';
   system = '';
@@ -63,7 +64,8 @@ export class Conversation {
     this.changed();
     try {
       let cut = false;
-      for await (const { delta, finish_reason: finish } of choices({ model: turn.model, messages, stream: true }, id, this.running.signal)) {
+      for await (const { model, delta, finish_reason: finish } of choices({ model: turn.model, messages, stream: true }, id, this.running.signal)) {
+        turn.answeredBy ??= model;
         turn.reasoning += delta?.reasoning_content ?? delta?.reasoning ?? '';
         turn.answer += delta?.content ?? '';
         cut ||= finish === 'length';
@@ -81,7 +83,7 @@ export class Conversation {
   }
 }
 
-// choices yields the first choice of each event of a chat completion.
+// choices yields the first choice of each event of a chat completion, with the event's model.
 async function* choices(body, id, signal) {
   const response = await open('/v1/chat/completions', { method: 'POST', body, signal, headers: { 'X-Request-Id': id } });
   const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
@@ -95,7 +97,7 @@ async function* choices(body, id, signal) {
       if (event.error) throw new Error(event.error.message ?? event.error);
       const choice = event.choices?.[0];
       complete ||= data === '[DONE]' || Boolean(choice?.finish_reason);
-      if (choice) yield choice;
+      if (choice) yield { ...choice, model: event.model };
     }
   }
   if (!complete) throw new Error('The response ended before the answer was complete.');

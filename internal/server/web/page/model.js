@@ -3,7 +3,8 @@ import { el, fill, link } from './dom.js';
 import { logView } from './logview.js';
 import { actionButton, modelButtons, modelPath, modelState, removeButton } from './modelactions.js';
 import { exampleRequest } from './modelconnect.js';
-import { goodShare, requestTable, runningTable, ttft } from './modelrequests.js';
+import { belongsTo, goodShare, requestTable, runningTable, ttft } from './modelrequests.js';
+import { targetsCard } from './modelselector.js';
 import { call } from './net.js';
 import { address } from './place.js';
 import { poll } from './poll.js';
@@ -23,16 +24,16 @@ export function model(root, store, at) {
     el('div', { class: 'twocolumns' }, el('div', { class: 'column' }, logBox, main), beside), below));
 
   function draw([shown, activity, running]) {
-    if (shown.spec && !log) { // Only those who get the definition may read the log, which can hold any tenant's prompts.
+    if (shown.spec && !shown.targets && !log) { // Only those who get the definition may read the log, which can hold any tenant's prompts.
       log = logView({ path: (tail) => address(`${modelPath(shown.id)}/logs`, { tail }), fileName: `${shown.id}.log` });
       fill(logBox, log.element);
     }
-    const requests = (activity.requests ?? []).filter((request) => request.model === shown.id);
+    const requests = (activity.requests ?? []).filter((request) => belongsTo(request, shown));
     redraw(at.title, el('span', { class: 'clip', title: shown.id }, shown.id), ' ', modelState(shown));
     redraw(at.tools, modelButtons(shown, page), removeButton(shown, page));
-    redraw(above, notes(shown).map((text) => el('p', { class: 'note' }, text)), summary(shown, requests));
+    redraw(above, notes(shown).map((text) => el('p', { class: 'note' }, text)), shown.targets ? targetsCard(shown) : summary(shown, requests));
     redraw(main, card('Call it', codeBlock(exampleRequest('curl', shown.id, shown.kind), 'shell'), el('p', null, link('/keys', null, 'Create an API key'))), transitionsCard(shown));
-    redraw(beside, revisionsCard(shown, page), detailsCard(shown));
+    redraw(beside, !shown.targets && revisionsCard(shown, page), detailsCard(shown));
     redraw(below, runningCard(running.items),
       el('section', { class: 'card flush' }, el('h2', { class: 'cardhead' }, 'Recent requests'), requestTable(requests.slice(0, 20))));
   }
@@ -64,9 +65,10 @@ function summary({ usage = [], running, waiting, cache }, requests) {
   ]);
 }
 
-function detailsCard({ spec, fit, copies, aliases, base, context_length: context, runs_as: user }) {
+function detailsCard({ spec, fit, copies, aliases, base, targets, context_length: context, runs_as: user }) {
   return card('Details', facts([
-    ['Replicas', copies.map((copy) => `${copy.state}${copy.changes ? ` → ${copy.changes}` : ''} on ${copy.host}`).join('; ') || 'none: a request starts one'],
+    targets ? ['Patience', spec && (spec.patience ?? '5s')]
+      : ['Replicas', copies.map((copy) => `${copy.state}${copy.changes ? ` → ${copy.changes}` : ''} on ${copy.host}`).join('; ') || 'none: a request starts one'],
     ['Aliases', aliases?.join(', ')],
     ['Adapter of', base],
     ['Context', context && `${num(context)} tokens`],
@@ -74,7 +76,7 @@ function detailsCard({ spec, fit, copies, aliases, base, context_length: context
     ['Weights', fit?.weights_mib && mib(fit.weights_mib)],
     ['Source', spec?.source],
     ['Image', spec?.image],
-    ['Command', spec?.command && el('code', null, commandLine(spec.command))],
+    ['Command', !targets && spec?.command && el('code', null, commandLine(spec.command))],
     ['Runs as', user],
     ['Tenants', spec?.tenants?.join(', ')],
   ]));

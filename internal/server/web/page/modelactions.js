@@ -41,7 +41,7 @@ export function modelButtons(model, page) {
     mayChat && maySubmit(page.store.self) && link(address('/chat', { model: model.id }), { class: 'button', 'data-key': `chat-${model.id}` }, 'Chat'),
     mayRun(page.store.self) && [
       actionButton(model, page, { action: 'load', text: 'Load', disabled: model.state === 'awake' || model.loading }),
-      actionButton(model, page, { action: 'unload', text: 'Unload', disabled: Boolean(model.base) || unloaded || model.unloading,
+      actionButton(model, page, { action: 'unload', text: 'Unload', disabled: Boolean(model.base || model.targets) || unloaded || model.unloading,
         warning: 'Its running requests finish. The next request waits for a cold start.' }),
     ],
   ];

@@ -30,7 +30,7 @@ export function goodShare(good, judged) {
 export function requestTable(requests) {
   const longest = Math.max(...requests.map((r) => r.total_s));
   return table('Recent requests', [
-    { name: 'Model', cell: (r) => r.model },
+    { name: 'Model', cell: (r) => [r.model, r.selector && el('small', { class: 'dim', title: skipsText(r) }, ` via ${r.selector}`)] },
     { name: 'Time', cell: (r) => clock(r.at, true) },
     { name: 'Key', cell: (r) => `${r.key_name || r.key} (${r.tenant})` },
     { name: 'Status', cell: status },
@@ -41,6 +41,11 @@ export function requestTable(requests) {
     { name: 'Where the time went', class: 'wide', cell: (r) => breakdown(r, longest) },
   ], requests, 'No such request since the server started.');
 }
+
+function skipsText({ skipped }) { return skipped && `Skipped ${skipped.map((skip) => `${skip.model} (${skip.reason})`).join(', ')}`; }
+
+// belongsTo reports whether a model has answered a request, or is the selector that the request named.
+export function belongsTo(request, model) { return request.model === model.id || request.selector === model.id; }
 
 export function runningTable(requests) {
   return table('Running requests', [

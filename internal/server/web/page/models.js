@@ -5,7 +5,8 @@ import { modelButtons, modelState } from './modelactions.js';
 import { addModelButton, reasonOrProgress } from './modeladd.js';
 import { contextsCard } from './modelcontexts.js';
 import { modelMemory } from './modelmemory.js';
-import { goodShare, requestTable, ttft } from './modelrequests.js';
+import { belongsTo, goodShare, requestTable, ttft } from './modelrequests.js';
+import { selectorRequests, targetsLine } from './modelselector.js';
 import { modelTimeline } from './modeltimeline.js';
 import { all, call } from './net.js';
 import { go, modelAddress } from './place.js';
@@ -79,11 +80,12 @@ export function noModels(self, { elsewhere = false } = {}) {
 }
 
 function summary({ list, activity, requests }, minutes) {
-  const states = ['awake', 'asleep', 'cold'].map((state) => [list.data.filter((m) => m.state === state).length, state]).filter(([n]) => n);
+  const served = list.data.filter((m) => !m.targets); // A selector is on no GPU.
+  const states = ['awake', 'asleep', 'cold'].map((state) => [served.filter((m) => m.state === state).length, state]).filter(([n]) => n);
   const lately = requests.filter((r) => r.verdict && Date.parse(activity.now) - Date.parse(r.at) - 1000 * r.total_s < 60000 * minutes);
   const gpus = new Set((list.gpus ?? []).flatMap((worker) => worker.devices)).size;
   return tiles([
-    ['Models', `${num(list.data.length)} on ${count(gpus, 'GPU')}`, states.map((pair) => pair.join(' ')).join(', ')],
+    ['Models', `${num(served.length)} on ${count(gpus, 'GPU')}`, states.map((pair) => pair.join(' ')).join(', ')],
     ['Good requests', goodShare(lately.filter((r) => r.verdict === 'good').length, lately.length), `of ${num(lately.length)} in the last ${minutes} min`],
     ['TTFT p50 / p95', ttft(lately), `in the last ${minutes} min`],
     ['Requests running', num(sum(list.data, 'running')), `${num(sum(list.data, 'waiting'))} queued`],
@@ -114,12 +116,12 @@ function modelsCard(page, match) {
   const used = (m, key) => sum(m.usage ?? [], key);
   const columns = [
     { name: 'Model', cell: (m) => link(modelAddress(m.id), { 'data-key': `model-${m.id}` }, m.id) },
-    { name: 'State', class: 'state', cell: (m) => [modelState(m), reasonOrProgress(m)] },
-    { name: 'TTFT p50 / p95', class: 'n', cell: (m) => ttft(page.requests.filter((r) => r.model === m.id)) },
+    { name: 'State', class: 'state', cell: (m) => [modelState(m), reasonOrProgress(m), m.targets && targetsLine(m)] },
+    { name: 'TTFT p50 / p95', class: 'n', cell: (m) => ttft(page.requests.filter((r) => belongsTo(r, m))) },
     { name: 'Good, in all', class: 'n', cell: (m) => goodShare(used(m, 'good'), used(m, 'judged')) },
     { name: 'KV use', class: 'n', cell: (m) => percent(m.cache?.kv_use) },
     { name: 'Running / queued', class: 'n', cell: (m) => `${num(m.running)} / ${num(m.waiting)}` },
-    { name: 'Requests', class: 'n', cell: (m) => num(used(m, 'requests')) },
+    { name: 'Requests', class: 'n', cell: (m) => num(m.targets ? selectorRequests(m) : used(m, 'requests')) },
     { name: 'Actions', class: 'n acts', cell: (m) => modelButtons(m, page) },
   ];
   return el('section', { class: 'card flush' },
@@ -129,7 +131,7 @@ function modelsCard(page, match) {
 
 function requestsCard(page, match) {
   const bad = (r) => r.verdict === 'bad' || r.status !== 'ok' && r.status !== 'left';
-  const shown = page.requests.filter((r) => (!match || match(r.model)) && (!page.onlyBad || bad(r)));
+  const shown = page.requests.filter((r) => (!match || match(r.model) || r.selector && match(r.selector)) && (!page.onlyBad || bad(r)));
   return el('section', { class: 'card flush requests' },
     el('div', { class: 'row cardhead' }, el('h2', null, 'Recent requests'), toggle(page, 'onlyBad', ['Show only slow and failed', 'Show good ones too'])),
     requestTable(shown.slice(0, match || page.onlyBad ? 50 : fewRows)));
