@@ -34,7 +34,8 @@ in conversations and as LoRA adapters. The team scenarios have reasoning models,
 long prompts and mixed widths on fixed GPUs, and report their good requests. So do office (ordinary
 servers), cluster (up to 1,000 models) and lab (jobs beside models). In autoscaled and daily,
 gpupool chooses its GPUs. Those stand beside dedicated GPUs, static packing, an autoscaler for each
-model and a split by hand, each sized to the load. --models skips all of these.
+model and a split by hand, each sized to the load. selector compares gpupool's choice of a model with
+an alias and with llama-swap's rule. --models skips all of these.
 
 The others have 6 to 8 models that are always busy on one GPU, or --models models with
 switches of 0.5 to 30 s. All together take over an hour; --only and --seeds select some.
@@ -68,8 +69,8 @@ router mode, with the same binary and requests. It takes minutes and needs an id
 	f := c.Flags()
 	f.StringVar(&o.Trace, "trace", "", "directory of public traces, or a file of requests (default: synthetic)")
 	f.IntVar(&o.Models, "models", 100, "number of models in the synthetic scenarios")
-	f.IntVar(&o.Seeds, "seeds", 5, "number of seeds, starting at --seed; only the one-server scenarios use more than their published 3 or 5")
-	f.StringVar(&o.Only, "only", "", "run only scenarios with this name prefix: one-server, one-server-even, team, office, cluster, autoscaled, daily, lab, active, switch, no-pause, market, night")
+	f.IntVar(&o.Seeds, "seeds", 5, "number of seeds, starting at --seed; only the one-server and selector scenarios use more than their published 3 or 5")
+	f.StringVar(&o.Only, "only", "", "run only scenarios with this name prefix: one-server, one-server-even, team, office, cluster, autoscaled, daily, lab, selector, active, switch, no-pause, market, night")
 	f.Uint64Var(&o.Seed, "seed", 1, "random seed")
 	f.BoolVar(&live, "live", false, "run real engines on this machine")
 	f.StringVar(&liveOptions.Server, "engine", "llama-server", "llama.cpp's server, with router mode, for --live")

@@ -60,6 +60,8 @@ type ModelsScenario struct {
 	TargetGoodput        float64 `json:"target_good,omitempty"`      // target share of good requests in the team scenarios (models_team.go)
 
 	*ModelsJobs // in the lab scenarios
+
+	SelectorRules map[string]serving.SelectorScore `json:"selector_rules,omitempty"` // the only results of the selector scenarios
 }
 
 // ModelsRun is one policy's result.
@@ -178,6 +180,9 @@ func (o *ModelsOptions) runners() (all []modelsRunner) {
 		all = append(o.oneServerRunners(), o.labRunner(4), o.labRunner(8))
 		for _, d := range serving.Scenarios() {
 			all = append(all, modelsRunner{d.Name, func() ([]ModelsScenario, []string, error) { return o.runTeam(d) }})
+		}
+		for _, s := range serving.SelectorScenarios() {
+			all = append(all, o.selectorRunner(s))
 		}
 	}
 	add := func(key string, run func() ModelsScenario) {

@@ -41,7 +41,7 @@ func (r *ModelsResult) Page(bool) htmlreport.Page {
 	}
 	s := htmlreport.Section{Head: []string{"scenario", "policy", "gpus", "saving", "attainment", "TTFT p50", "TTFT p99", "gap p99", "switches"}}
 	for _, x := range r.Scenarios {
-		if x.ModelsGoodput != nil { // Only the team scenarios set this, and they have their own section.
+		if x.ModelsGoodput != nil || x.SelectorRules != nil { // These have their own sections.
 			continue
 		}
 		add := func(name, policy string, r ModelsRun) {
@@ -64,7 +64,8 @@ func (r *ModelsResult) Page(bool) htmlreport.Page {
 		s.Title = "90 % attainment"
 		p.Add(good)
 	}
-	p.Sections = slices.DeleteFunc(append(p.Sections, s, r.teamSection(), r.labSection()), func(s htmlreport.Section) bool { return len(s.Rows) == 0 })
+	p.Sections = append(p.Sections, s, r.teamSection(), r.labSection(), r.selectorSection())
+	p.Sections = slices.DeleteFunc(p.Sections, func(s htmlreport.Section) bool { return len(s.Rows) == 0 })
 	return p
 }
 

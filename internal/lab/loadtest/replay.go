@@ -90,12 +90,12 @@ func (r *ReplayResult) startModels(ctx context.Context, api ReplayAPI, names []s
 		return nil, err
 	}
 	for _, name := range names {
-		if !slices.ContainsFunc(list.Data, func(m apitype.Model) bool { return m.ID == name && m.AliasOf == "" }) {
-			return nil, fmt.Errorf("there is no model %q: expected a name from gpupool models", name)
+		if !slices.ContainsFunc(list.Data, func(m apitype.Model) bool { return m.ID == name && m.AliasOf == "" && !m.IsSelector() }) {
+			return nil, fmt.Errorf("there is no model %q: expected a name from gpupool models, and no selector", name)
 		}
 	}
 	models := slices.DeleteFunc(list.Data, func(m apitype.Model) bool {
-		return m.AliasOf != "" || (len(names) > 0 && !slices.Contains(names, m.ID))
+		return m.AliasOf != "" || m.IsSelector() || (len(names) > 0 && !slices.Contains(names, m.ID))
 	})
 
 	errs := make([]error, len(models))

@@ -31,9 +31,25 @@ func findModel(specs []apitype.ModelSpec, logged string) int {
 	})
 }
 
+// withoutSelectors makes each selector an alias of its first target. gpupool's own log names the models that answered,
+// but another's may name a selector.
+func withoutSelectors(all []apitype.ModelSpec) []apitype.ModelSpec {
+	specs := slices.DeleteFunc(slices.Clone(all), apitype.ModelSpec.IsSelector)
+	for _, s := range all {
+		if !s.IsSelector() {
+			continue
+		}
+		if i := findModel(specs, s.Targets[0]); i >= 0 {
+			specs[i].Aliases = slices.Concat(specs[i].Aliases, s.Aliases, []string{s.Name})
+		}
+	}
+	return specs
+}
+
 // loadModels sizes the models that have requests or are pinned, and updates the model indices in the log's requests to
 // match.
 func (p *planner) loadModels(ctx context.Context, specs []apitype.ModelSpec, log *workload.RequestLog) error {
+	specs = withoutSelectors(specs)
 	var missing, foreign []string
 	used, bases := map[string]bool{}, map[string]bool{} // the models in the log, and the base models of its LoRA adapters
 	for _, name := range log.Names {

@@ -50,11 +50,8 @@ func drawDays(rng *rand.Rand, seed uint64) (d drawnDays) {
 	d.traffic, d.costs, _ = d.generate(seed)
 	d.traffic.Models[0].Pinned = d.pinned
 	for i := range d.traffic.Models {
-		if m := &d.traffic.Models[i]; rng.Float64() < d.llamaShare {
-			m.Memory.CanSleep, m.Memory.CanRestOnDisk, m.Memory.CanOffloadKV, m.Memory.Python = false, false, false, false
-			m.Memory.OverheadMiB, m.Memory.MaxTokens, m.slots = 1024, 4*m.Memory.ContextTokens, 4
-			m.times = new(m.Memory.ExpectedTimes())
-			m.times.Start = m.times.Reload + time.Second
+		if rng.Float64() < d.llamaShare {
+			d.traffic.Models[i].useLlamaCpp()
 		}
 	}
 	var ranks []int

@@ -59,6 +59,7 @@ func (r row) measure(t *testing.T, seed uint64) result {
 	}
 	p := newPool(traffic, r.GPUs, c, r.objectives())
 	commands := watchCommands(p)
+	askOutlooks(p, 0) // They must change nothing.
 	s, needed := p.runWithNeed()
 	if err := p.control.Fault(); err != nil {
 		t.Error(err)

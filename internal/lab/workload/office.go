@@ -26,9 +26,9 @@ func (o OfficeDays) Draw(rng *rand.Rand, models int, from time.Duration) (all []
 		if at < begins || !o.OneUser {
 			at = begins
 		}
-		model := stats.Bucket(shares, rng.Float64())
+		model, chat := stats.Bucket(shares, rng.Float64()), len(all)
 		for more := true; more; more = rng.IntN(turns) > 0 {
-			r := LLMRequest{At: from + at, Model: model}
+			r := LLMRequest{At: from + at, Model: model, Chat: chat}
 			r.Prompt, r.Output = chatTokens(rng)
 			all = append(all, r)
 			at += 20*time.Second + exponential(rng, 40)

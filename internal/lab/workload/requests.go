@@ -21,6 +21,7 @@ type LLMRequest struct {
 	Prompt int // tokens
 	Output int // output tokens
 	User   int // whose key sends it
+	Chat   int // in an office, the same for the turns of a conversation; unlike Session, it adds no history to a prompt
 
 	Session uint64      // conversation id: the prompt extends that conversation's previous request; 0 = none
 	Shared  int         // leading tokens that all requests of its model have in common
