@@ -48,3 +48,18 @@ func TestHowTos(t *testing.T) {
 		t.Errorf("the batch got %d answers, want %d", len(answers), batchSize)
 	}
 }
+
+func TestSelectorHowTo(t *testing.T) {
+	hosttest.Long(t)
+	t.Parallel()
+	hosttest.RequirePrograms(t, "curl")
+	s := newModelServer(t, 2, vllmTakesAll)
+	s.standInEnv = append(s.standInEnv, "STANDIN_START_TIME=8s") // It must exceed the default patience.
+	for i, name := range []string{"big", "small", "new"} {
+		s.addModel(name, unrelatedModel(i), "--ttl", "1h") // A TTL keeps it from being prewarmed.
+	}
+	s.ask("small")
+	for _, command := range s.server.FollowGuide("docs/selectors.md", s.dir, s.env...) {
+		t.Errorf("failed: %s", command)
+	}
+}

@@ -12,6 +12,9 @@ import (
 )
 
 func TestMain(m *testing.M) {
+	if name := os.Getenv("WITNESS_ENGINE"); name != "" {
+		log.Fatal(witnessEngine(name, os.Getenv("WITNESS")))
+	}
 	// A worker that is killed leaves the temporary directories of its engines.
 	temp, err := os.MkdirTemp("", "m")
 	if err = errors.Join(err, os.Setenv("TMPDIR", temp)); err != nil {

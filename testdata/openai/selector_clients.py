@@ -1,0 +1,48 @@
+"""Asks the selector "chat" with OpenAI's and Anthropic's SDKs, which must not retry.
+
+Usage: selector_clients.py URL TOKEN.
+Each line of the standard input opens a conversation. It is sent in four ways, and the reply is one line of JSON that maps
+each request's ID to the model that answered.
+"""
+
+import json
+import sys
+from typing import Any
+
+import anthropic
+import openai
+
+
+def ask(chat: openai.OpenAI, claude: anthropic.Anthropic, opening: str) -> dict[str, str]:
+    """Returns the models by request ID, and checks that each response's header agrees with its body."""
+    request: Any = {"model": "chat", "messages": [{"role": "user", "content": opening}], "max_tokens": 4}
+    # llama.cpp leaves out Anthropic's message_start if the first token is only a part of a character.
+    request["extra_body"] = {"grammar": "root ::= [a-z ]+"}
+    answers: dict[str, str] = {}
+
+    def note(headers: Any, models: set[str]) -> None:
+        assert models == {headers["Gpupool-Model"]}, (models, headers)
+        answers[headers["X-Request-Id"]] = models.pop()
+
+    raw: Any = chat.chat.completions.with_raw_response.create(**request)
+    note(raw.headers, {raw.parse().model})
+    raw = chat.chat.completions.with_raw_response.create(**request, stream=True)
+    note(raw.headers, {chunk.model for chunk in raw.parse()})
+    raw = claude.messages.with_raw_response.create(**request)
+    note(raw.headers, {raw.parse().model})
+    with claude.messages.stream(**request) as stream:
+        note(stream.response.headers, {stream.get_final_message().model})
+    return answers
+
+
+def main() -> None:
+    """Answers each line of the standard input."""
+    url, token = sys.argv[1:]
+    chat = openai.OpenAI(base_url=url + "/v1", api_key=token, max_retries=0)
+    claude = anthropic.Anthropic(base_url=url, api_key=token, max_retries=0)
+    for line in sys.stdin:
+        print(json.dumps(ask(chat, claude, line.strip())), flush=True)
+
+
+if __name__ == "__main__":
+    main()
