@@ -2,6 +2,7 @@ package serving
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"testing"
@@ -99,12 +100,13 @@ func TestFileKeepsItsSelectorsWhole(t *testing.T) {
 		{[]apitype.ModelSpec{selectorModel("chat", "big", "small"), big, small}, "big[] chat[big small] small[]", ""},
 		{[]apitype.ModelSpec{selectorModel("chat", "big", "small"), big}, "big[] chat[big small] small[]", "small is a target of selector chat"},
 		{[]apitype.ModelSpec{selectorModel("chat", "typo"), big}, "big[] chat[big small] small[]", `needs the target "typo"`},
-		{[]apitype.ModelSpec{selectorModel("chat", "big", "small"), big, selectorModel("small", "big")}, "big[] chat[big small] small[]", "small"},
+		{[]apitype.ModelSpec{selectorModel("chat", "big", "small"), big, selectorModel("small", "big")}, "big[] chat[big small] small[]", "cannot name a selector"},
 		{[]apitype.ModelSpec{selectorModel("chat", "big"), big}, "big[] chat[big]", ""},
 		{[]apitype.ModelSpec{commandModel("chat"), selectorModel("big", "chat")}, "big[chat] chat[]", ""},
 		{nil, "", ""},
 	} {
 		_, _, err := s.Reload(t.Context(), ConfigFile{Models: c.file})
+		must(t, err)
 		s.syncEndpoint()
 		var served []string
 		for _, m := range s.endpoint.Catalogue().All {
@@ -112,10 +114,7 @@ func TestFileKeepsItsSelectorsWhole(t *testing.T) {
 		}
 		slices.Sort(served)
 		unittest.Equal(t, "served", strings.Join(served, " "), c.want)
-		problems := s.Warnings()
-		if err != nil {
-			problems = append(problems, err.Error())
-		}
+		problems := slices.Sorted(maps.Values(s.declared().Problems))
 		unittest.Contains(t, c.want, strings.Join(problems, "\n"), c.problem)
 	}
 }
