@@ -34,8 +34,8 @@ in conversations and as LoRA adapters. The team scenarios have reasoning models,
 long prompts and mixed widths on fixed GPUs, and report their good requests. So do office (ordinary
 servers), cluster (up to 1,000 models) and lab (jobs beside models). In autoscaled and daily,
 gpupool chooses its GPUs. Those stand beside dedicated GPUs, static packing, an autoscaler for each
-model and a split by hand, each sized to the load. selector compares gpupool's choice of a model with
-an alias and with llama-swap's rule. --models skips all of these.
+model and a split by hand, each sized to the load. selector compares gpupool's choice of a model
+with an alias and with llama-swap's rule. --models skips all of these.
 
 The others have 6 to 8 models that are always busy on one GPU, or --models models with
 switches of 0.5 to 30 s. All together take over an hour; --only and --seeds select some.

@@ -53,7 +53,8 @@ func (a *app) modelImport() *cobra.Command {
 		Short: "Add the models of a llama-swap configuration",
 		Args:  cobra.ExactArgs(1),
 		Long: `Adds each model of a llama-swap configuration with its command, macros, aliases, environment, TTL,
-health path and request filters, and its selectors. It lists every setting that was dropped or changed.
+health path and request filters, and its selectors. It lists every setting that was dropped or
+changed.
 
 Importing again updates the models that differ from the file. It keeps what the file cannot
 express, such as their tenants, and removes nothing. ${env.NAME} comes from this shell.
