@@ -1,7 +1,7 @@
 """Asks the selector "chat" with OpenAI's and Anthropic's SDKs, which must not retry.
 
 Usage: selector_clients.py URL TOKEN.
-Each line of the standard input opens a conversation. It is sent in four ways, and the reply is one line of JSON that maps
+For each line of the standard input, a question is asked in four ways. The reply is one line of JSON that maps
 each request's ID to the model that answered.
 """
 
@@ -13,11 +13,11 @@ import anthropic
 import openai
 
 
-def ask(chat: openai.OpenAI, claude: anthropic.Anthropic, opening: str) -> dict[str, str]:
+def ask(chat: openai.OpenAI, claude: anthropic.Anthropic) -> dict[str, str]:
     """Returns the models by request ID, and checks that each response's header agrees with its body."""
-    request: Any = {"model": "chat", "messages": [{"role": "user", "content": opening}], "max_tokens": 4}
-    # llama.cpp leaves out Anthropic's message_start if the first token is only a part of a character.
-    request["extra_body"] = {"grammar": "root ::= [a-z ]+"}
+    request: Any = {"model": "chat", "messages": [{"role": "user", "content": "What is a GPU?"}], "max_tokens": 4}
+    # A sampled first token can be a part of a character, and llama.cpp then leaves out Anthropic's message_start.
+    request["extra_body"] = {"temperature": 0}
     answers: dict[str, str] = {}
 
     def note(headers: Any, models: set[str]) -> None:
@@ -40,8 +40,8 @@ def main() -> None:
     url, token = sys.argv[1:]
     chat = openai.OpenAI(base_url=url + "/v1", api_key=token, max_retries=0)
     claude = anthropic.Anthropic(base_url=url, api_key=token, max_retries=0)
-    for line in sys.stdin:
-        print(json.dumps(ask(chat, claude, line.strip())), flush=True)
+    for _ in sys.stdin:
+        print(json.dumps(ask(chat, claude)), flush=True)
 
 
 if __name__ == "__main__":
