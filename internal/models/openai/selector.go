@@ -95,7 +95,7 @@ func (x *exchange) keepOriginal() {
 	if q.sharesSpool = q.spool != nil; !q.sharesSpool {
 		s.original.raw = q.raw
 	}
-	s.Turn = selector.Turn{Conversation: selector.Conversation{Selector: s.Selector.Name}, Messages: q.countMessages()}
+	s.Turn.Selector, s.Turn.Scope, s.Turn.Messages = s.Selector.Name, x.caller.CacheScope(), q.countMessages()
 	s.OnlyCounts = !generatesText(x.path)
 	// Plain prompts that begin alike are seldom one conversation, and would all fall on one side of a split.
 	if s.Turn.Messages == 0 && q.json.text("prompt_cache_key") == "" {
@@ -126,7 +126,7 @@ func (x *exchange) beginSelection(isBacklog bool) {
 		s.Turn.Messages = 0
 	}
 	if readsPrompt(x.path) {
-		x.ticket.Scope, s.StoresScopes = x.caller.CacheScope(), x.gateway.AddScope != nil
+		x.ticket.Scope, s.StoresScopes = s.Turn.Scope, x.gateway.AddScope != nil
 	}
 	x.ticket.Select(s.Selection)
 }

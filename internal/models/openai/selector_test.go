@@ -273,6 +273,20 @@ func TestSelectorKeepsToTenantsAndKeys(t *testing.T) {
 	}
 }
 
+// The model that answers a follow-up must not confirm a guess of somebody else's first message.
+func TestConversationsKeepToTheirScope(t *testing.T) {
+	w := start(t, 2, selectorOf("none", "big", "small"), target("big"), target("small"))
+	w.wake("big", "small")
+	for tenant, want := range map[string]string{"default": "200 big", "team": "200 small big: conversation"} {
+		chat := func(key string, messages int, fault string) string {
+			return w.chat("a secret", messages, "Authorization", "Bearer "+tenant, "X-Key", key, "X-Fault-big", fault)
+		}
+		unittest.Equal(t, "the first turn", chat("one", 1, "429"), "200 small big: failed")
+		unittest.Equal(t, "another key of "+tenant, chat("two", 3, ""), want)
+		unittest.Equal(t, "the same key", chat("one", 3, ""), "200 small big: conversation")
+	}
+}
+
 func TestSelectorServesOnlyTextGeneration(t *testing.T) {
 	w := start(t, 0, selectorOf("", "big"), target("big"))
 	for _, route := range []string{

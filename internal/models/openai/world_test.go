@@ -90,7 +90,8 @@ func (w *world) serve(models ...endpoint.Model) {
 }
 
 func callerOf(r *http.Request) openai.Caller {
-	return openai.Caller{Tenant: strings.TrimPrefix(r.Header.Get("Authorization"), "Bearer "), Models: r.Header.Values("X-Key-For")}
+	tenant := strings.TrimPrefix(r.Header.Get("Authorization"), "Bearer ")
+	return openai.Caller{Tenant: tenant, Key: r.Header.Get("X-Key"), Models: r.Header.Values("X-Key-For")}
 }
 
 // model defines a model that the mock engine serves.

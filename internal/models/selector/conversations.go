@@ -16,6 +16,7 @@ const (
 // Conversation identifies a conversation by its opening, which unrelated ones may share.
 type Conversation struct {
 	Selector string
+	Scope    string // of its caller. The target of a follow-up would tell anyone else that the opening has been used.
 	Key      uint64
 }
 

@@ -121,13 +121,14 @@ func TestBucketsAreEvenAndDifferBySelector(t *testing.T) {
 
 func TestConversations(t *testing.T) {
 	var c Conversations
-	turn := func(key uint64, messages int) Turn { return Turn{Conversation{"chat", key}, messages} }
+	turn := func(key uint64, messages int) Turn { return Turn{Conversation{"chat", "ann", key}, messages} }
 	c.Record(at(0), turn(1, 2), "a")
 	c.Record(at(0), turn(1, 4), "b")
 	unittest.Equal(t, "a follow-up", c.Previous(at(time.Hour), turn(1, 6)), "b")
 	unittest.Equal(t, "a regenerated answer", c.Previous(at(0), turn(1, 4)), "b")
 	unittest.Equal(t, "another chat with that opening", c.Previous(at(0), turn(1, 2)), "")
-	unittest.Equal(t, "another selector", c.Previous(at(0), Turn{Conversation{"code", 1}, 6}), "")
+	unittest.Equal(t, "another selector", c.Previous(at(0), Turn{Conversation{"code", "ann", 1}, 6}), "")
+	unittest.Equal(t, "another scope", c.Previous(at(0), Turn{Conversation{"chat", "bob", 1}, 6}), "")
 	unittest.Equal(t, "after an hour", c.Previous(at(time.Hour+time.Second), turn(1, 6)), "")
 	for key := range uint64(maxConversations) {
 		c.Record(at(0), turn(key+2, 1), "a")
