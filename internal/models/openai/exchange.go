@@ -326,7 +326,7 @@ func (x *exchange) handleResponse(ctx context.Context, e endpoint.Engine, resp *
 	if failure := x.holdBack(resp); failure != nil {
 		return failure
 	}
-	if hasPeer && x.deliveries == 1 {
+	if hasPeer && x.deliveries == 1 && x.mayReplay() {
 		return fmt.Errorf("%w: it returned status %d", errEngineLost, resp.StatusCode)
 	}
 	if x.selection != nil {

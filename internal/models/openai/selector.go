@@ -36,6 +36,16 @@ type selection struct {
 // chooses reports whether the request may go to another target.
 func (x *exchange) chooses() bool { return x.selection != nil && !x.selection.isBound }
 
+// mayReplay reports whether a model's next engine gets the request if one fails it. A selector tries each target once,
+// unless it has only one for the request.
+func (x *exchange) mayReplay() bool {
+	if !x.chooses() {
+		return true
+	}
+	c := x.ticket.Choice()
+	return c.IsLast && len(c.Skipped) == 0
+}
+
 // selectorServes reports whether any of several models can answer on a path. Vectors, scores and token IDs mean something
 // only for one model.
 func selectorServes(escaped string) bool {
@@ -155,7 +165,7 @@ func (x *exchange) tryTargets(ctx context.Context) error {
 		case x.deliveries > 1:
 			return Refusal(work.CodeUnavailable, "2 engines ended while they had this request, the last of model "+x.model.Name+
 				": see gpupool models logs", 0)
-		case x.ticket.Choice().IsLast: // Its next engine gets the request, as for any model.
+		case x.mayReplay():
 			if err := sleep(ctx, pause); err != nil {
 				return err
 			}

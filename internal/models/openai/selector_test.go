@@ -124,6 +124,7 @@ func TestSelectorFallsBackBeforeTheFirstByte(t *testing.T) {
 		{"410", "", "410 big", ""},
 		{"503", "500", "503 big small: failed", "the fault of big"},
 		{"500", "400", "500 big small: rejected", "the fault of big"},
+		{"500", "die", "500 big small: lost", "the fault of big"},
 		{"die", "die", "503 small big: lost", "2 engines ended"},
 	} {
 		for _, route := range []string{"/v1/chat/completions", "/v1/messages"} {
@@ -143,6 +144,14 @@ func TestSelectorFallsBackBeforeTheFirstByte(t *testing.T) {
 			})
 		}
 	}
+}
+
+// With nothing to fall back on, a request is no worse off than if it had named the model.
+func TestOnlyTargetReplaysALostEngine(t *testing.T) {
+	w := start(t, 1, selectorOf("none", "big"), target("big"))
+	outcome, got := w.selected("POST /v1/chat/completions", `{"model":"chat"}`, "X-Fault-big", "die")
+	unittest.Equal(t, "outcome", outcome, "503 big")
+	unittest.Contains(t, "body", got.body, "2 engines ended")
 }
 
 func TestSelectorNeverJoinsTwoAnswers(t *testing.T) {
