@@ -36,9 +36,15 @@ func (x *exchange) relay(resp *http.Response) error {
 	streamBegun := x.client.stopKeepAlive()
 	// Simple servers send JSON without a type, or as text.
 	isJSON := readable && (strings.Contains(mediaType, "json") || mediaType == "" || mediaType == "text/plain")
+	namesTarget := isJSON && x.selection != nil // That takes the whole document.
+	if namesTarget && resp.ContentLength < 0 && !x.req.stream {
+		if err := findLength(resp); err != nil {
+			return errors.Join(errEngineLost, err)
+		}
+	}
 	// The last clause reserves memory for the whole body. If there is too little, the body is streamed instead.
-	isDocument := isJSON && mediaType == "application/json" &&
-		resp.ContentLength >= 0 && resp.ContentLength <= maxBuffered && !x.req.stream &&
+	isDocument := (namesTarget || isJSON && mediaType == "application/json" && !x.req.stream) &&
+		resp.ContentLength >= 0 && resp.ContentLength <= maxBuffered &&
 		x.reserveForResponse(resp.ContentLength)
 	switch {
 	case streamBegun, readable && resp.StatusCode >= http.StatusBadRequest, isDocument:
@@ -53,6 +59,19 @@ func (x *exchange) relay(resp *http.Response) error {
 		resp.Header.Del("Content-Length")
 	}
 	return x.relayStream(resp, &chunkFilter{exchange: x, isJSON: isJSON})
+}
+
+// findLength sets the ContentLength of a response that is no longer than maxHeldBody. It leaves the body readable.
+func findLength(resp *http.Response) error {
+	head, err := io.ReadAll(io.LimitReader(resp.Body, maxHeldBody+1))
+	if len(head) <= maxHeldBody {
+		resp.ContentLength = int64(len(head))
+	}
+	resp.Body = struct {
+		io.Reader
+		io.Closer
+	}{io.MultiReader(bytes.NewReader(head), resp.Body), resp.Body}
+	return err
 }
 
 // relayDocument relays a response in one piece. If keep-alives have begun a stream, it becomes an event.
@@ -78,7 +97,7 @@ func (x *exchange) relayDocument(resp *http.Response, streamBegun bool) error {
 	}
 	x.indexResponse(body) // For the Responses API, record the ID of this response.
 	x.usage.countDocument(body)
-	body = x.rename.apply(body, 1) // Restore the requested name in the first model field.
+	body = x.rename.document(body)
 	if !streamBegun {
 		x.client.sendDocument(resp, body)
 		return nil

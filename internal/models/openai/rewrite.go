@@ -3,6 +3,7 @@ package openai
 import (
 	"bytes"
 	"encoding/json"
+	"fmt"
 	"io"
 	"maps"
 	"slices"
@@ -103,7 +104,9 @@ func (x *exchange) rewrite(e endpoint.Engine, list *listing) (payload, error) {
 	body := object{fields: map[string]json.RawMessage{}, order: q.json.order}
 	maps.Copy(body.fields, q.json.fields)
 	kind.SetTarget(body.fields, x.upstreamName(e, list), e.Adapter, e.LoRA)
-	x.rename = newRenamer(body.text("model"), q.model)
+	if x.rename = newRenamer(body.text("model"), q.model); x.selection != nil {
+		x.rename.target = jsonString(q.model)
+	}
 	if q.json.fields != nil {
 		x.isolate(body, kind.Isolation)
 		if x.slot != nil {
@@ -172,7 +175,10 @@ func (x *exchange) requestUsage(body object) bool {
 // renamer restores the requested name in the model field of a response. The engine's own name may be a
 // path on the server or the secret name of an adapter. Generated text is never touched, because its
 // quotes are escaped.
-type renamer struct{ from, to [][]byte }
+type renamer struct {
+	from, to [][]byte
+	target   []byte // of a selector, as JSON. Its client cannot know who has answered, so this replaces any name.
+}
 
 func newRenamer(upstream, requested string) (r renamer) {
 	if upstream == requested || upstream == "" || requested == "" {
@@ -195,14 +201,50 @@ func (r renamer) apply(b []byte, n int) []byte {
 	return b
 }
 
-// appendRenamed appends b to out, with its first occurrence renamed. Unlike apply, it needs no copy of b.
+// document renames a whole response.
+func (r renamer) document(b []byte) []byte {
+	if r.target == nil {
+		return r.apply(b, 1)
+	}
+	return r.appendRenamed(nil, b)
+}
+
+// appendRenamed appends an event's data line or a document to out, with its first occurrence renamed. Unlike apply, it
+// needs no copy of b.
 func (r renamer) appendRenamed(out, b []byte) []byte {
+	if r.target != nil {
+		if named, ok := appendWithModel(out, b, r.target); ok {
+			return named
+		}
+	}
 	for i, from := range r.from {
 		if before, after, found := bytes.Cut(b, from); found {
 			return append(append(append(out, before...), r.to[i]...), after...)
 		}
 	}
 	return append(out, b...)
+}
+
+// appendWithModel is appendRenamed for any name. It follows the structure of the JSON, since a tool's arguments may have a
+// model field too. It reports false if b has no place for the name.
+func appendWithModel(out, b, name []byte) (_ []byte, ok bool) {
+	top := bytes.TrimSpace(bytes.TrimPrefix(b, []byte("data:")))
+	offsetOf := func(part []byte) int { return cap(b) - cap(part) }
+	old := skimField(top, `"model"`)
+	for _, parent := range []string{`"message"`, `"response"`} { // in the events of Anthropic's API and of /v1/responses
+		if old == nil {
+			old = skimField(skimField(top, parent), `"model"`)
+		}
+	}
+	switch {
+	case old != nil:
+		at := offsetOf(old)
+		return append(append(append(out, b[:at]...), name...), b[at+len(old):]...), true
+	case skimField(top, `"choices"`) != nil:
+		at := offsetOf(top) + len("{")
+		return fmt.Appendf(out, `%s"model":%s,%s`, b[:at], name, b[at:]), true
+	}
+	return out, false
 }
 
 // partialMatch is the length of the longest suffix of b that more bytes could complete to a model field.

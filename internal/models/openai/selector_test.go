@@ -1,6 +1,7 @@
 package openai_test
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -20,7 +21,8 @@ import (
 )
 
 // targetDouble is a mock engine that echoes a request's parameters. The header X-Fault-NAME makes the engine of that name
-// return a status, or end before or after its first byte. It is not ready while the file at hold exists.
+// return a status, or end before or after its first byte. X-Answer replaces its answer. It is not ready while the
+// file at hold exists.
 func targetDouble(name, hold string) {
 	http.HandleFunc("GET /health", func(w http.ResponseWriter, _ *http.Request) {
 		if _, err := os.Stat(hold); err == nil {
@@ -46,7 +48,16 @@ func targetDouble(name, hold string) {
 			params["prompt"] = len(prompt)
 		}
 		answer := fmt.Sprintf(`{"id":"resp_%s","model":"own","engine":%[1]q,"params":%s,"choices":[{"delta":{"content":"a"}}]}`, name, marshal(params))
+		answer = cmp.Or(r.Header.Get("X-Answer"), answer)
 		if params["stream"] != true {
+			if fault == "chunks" || fault == "die later" {
+				fmt.Fprint(w, answer[:3])
+				_ = http.NewResponseController(w).Flush()
+				answer = answer[3:]
+			}
+			if fault == "die later" {
+				os.Exit(3)
+			}
 			fmt.Fprint(w, answer)
 			return
 		}
@@ -161,6 +172,36 @@ func TestSelectorNeverJoinsTwoAnswers(t *testing.T) {
 	unittest.Equal(t, "outcome", outcome, "200 big")
 	unittest.Contains(t, "the stream's end", got.body, `data: {"error"`)
 	unittest.Equal(t, "has the stand-in's words", strings.Contains(got.body, "small"), false)
+}
+
+func TestHalfADocumentIsNoFirstByte(t *testing.T) {
+	w := start(t, 2, selectorOf("none", "big", "small"), target("big"), target("small"))
+	outcome, _ := w.selected("POST /v1/chat/completions", `{"model":"chat"}`, "X-Fault-big", "die later")
+	unittest.Equal(t, "outcome", outcome, "200 small big: lost")
+}
+
+// An engine need not answer under the name that it was sent, and a stream may have no header to name the target.
+func TestAnswerNamesTheTargetWhateverItsEngineSays(t *testing.T) {
+	w := start(t, 1, selectorOf("", "big"), target("big"))
+	for answer, want := range map[string]string{
+		`{"id":"a", "model" : "/w/x.gguf","choices":[]}`: `{"id":"a", "model" : "big","choices":[]}`,
+		`{"model":null}`: `{"model":"big"}`,
+		`{"choices":[]}`: `{"model":"big","choices":[]}`,
+		`{"type":"message_start","message":{"model":"x"}}`:         `{"type":"message_start","message":{"model":"big"}}`,
+		`{"type":"response.completed","response":{"model":"x"}}`:   `{"type":"response.completed","response":{"model":"big"}}`,
+		`{"content":[{"input":{"model":"own"}}],"model":"chat"}`:   `{"content":[{"input":{"model":"own"}}],"model":"big"}`,
+		`{"type":"content_block_start","input":{"model":"Corsa"}}`: `{"type":"content_block_start","input":{"model":"Corsa"}}`,
+		`[{"model":"own"}]`: `[{"model":"big"}]`,
+	} {
+		for _, fault := range []string{"", "chunks"} {
+			got := w.call("POST /v1/completions", `{"model":"chat"}`, "X-Answer", answer, "X-Fault-big", fault)
+			unittest.Equal(t, "a document "+fault, got.body, want)
+		}
+		got := w.call("POST /v1/completions", `{"model":"chat","stream":true}`, "X-Answer", answer)
+		unittest.Equal(t, "a stream", got.body, "data: "+want+"\n\ndata: [DONE]\n\n")
+	}
+	const own = `{"model":"/w/x.gguf"}`
+	unittest.Equal(t, "a direct request", w.call("POST /v1/completions", `{"model":"big"}`, "X-Answer", own).body, own)
 }
 
 func TestStandInAnswersUntilThePreferredModelIsAwake(t *testing.T) {
