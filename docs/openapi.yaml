@@ -1259,6 +1259,13 @@ components:
         cache:
           $ref: "#/components/schemas/ModelCache"
           description: KV cache and prefix cache statistics; absent unless the engines report them, as vLLM and SGLang do
+        choices:
+          description: "For a selector: where its requests went since the server started; a tenant sees only its own"
+          items:
+            $ref: "#/components/schemas/TargetCount"
+          type:
+            - array
+            - "null"
         context_length:
           description: In tokens, if known
           format: int64
@@ -1334,6 +1341,12 @@ components:
         spec:
           $ref: "#/components/schemas/ModelSpec"
           description: Its definition; for operators and admins
+        split:
+          additionalProperties:
+            format: int64
+            type: integer
+          description: "For a selector: the shares, in percent, of those models of its split that the caller may use"
+          type: object
         state:
           description: "awake: serving. asleep: in host memory. cold: an engine has to start first"
           enum:
@@ -1341,6 +1354,13 @@ components:
             - asleep
             - cold
           type: string
+        targets:
+          description: "For a selector: the targets that the caller may use, best first. It has the state of the readiest, and the kind and context of the first"
+          items:
+            type: string
+          type:
+            - array
+            - "null"
         transitions:
           description: What its engines did lately, and why, oldest first; not in lists
           items:
@@ -2041,7 +2061,7 @@ components:
           format: int64
           type: integer
         id:
-          description: Its X-Request-Id; only in the recent activity
+          description: The X-Request-Id of its response; absent if a release before 0.14.0 logged it
           type: string
         key:
           description: ID of the API token, or of the user if authenticated without one
@@ -2064,6 +2084,16 @@ components:
           description: Seconds that it waited for a GPU, for memory or for its turn
           format: double
           type: number
+        selector:
+          description: The selector that the request named; model is then the one that it ended with
+          type: string
+        skipped:
+          description: The selector's targets that were passed over or failed it
+          items:
+            $ref: "#/components/schemas/ModelSkip"
+          type:
+            - array
+            - "null"
         start_s:
           description: Seconds that it waited for its engine's cold start
           format: double
@@ -2213,6 +2243,21 @@ components:
         - requests
         - period_s
       type: object
+    ModelSkip:
+      additionalProperties: false
+      properties:
+        model:
+          description: As the selector names it
+          type: string
+        reason:
+          description: A code; docs/selectors.md lists them
+          examples:
+            - slow
+          type: string
+      required:
+        - model
+        - reason
+      type: object
     ModelSpan:
       additionalProperties: false
       properties:
@@ -2278,7 +2323,7 @@ components:
             - string
             - "null"
         command:
-          description: Starts the engine, which must listen on 127.0.0.1 at $PORT. An adapter has none
+          description: Starts the engine, which must listen on 127.0.0.1 at $PORT. An adapter or a selector has none
           examples:
             - - vllm
               - serve
@@ -2308,6 +2353,12 @@ components:
           minimum: 0
           type:
             - integer
+            - "null"
+        default_params:
+          additionalProperties: {}
+          description: Parameters for each JSON request that lacks them; a dot selects a nested key
+          type:
+            - object
             - "null"
         dir:
           description: "Working directory of the engine, an absolute path; default: a temporary one"
@@ -2441,6 +2492,14 @@ components:
           type:
             - integer
             - "null"
+        patience:
+          description: "For a selector: how much longer a request may wait for a better target; default 5s. With none, it moves on only after a failure"
+          maxLength: 32
+          pattern: ^(0|([0-9]{1,3}d(([0-9]{1,5}(\.[0-9]{1,3})?(ms|s|m|h)){1,4})?|([0-9]{1,5}(\.[0-9]{1,3})?(ms|s|m|h)){1,4})|none)?$
+          patternDescription: a duration such as 30s, 1h30m or 2d, or none
+          type:
+            - string
+            - "null"
         pinned:
           description: Keep it awake
           type:
@@ -2492,6 +2551,14 @@ components:
           type:
             - string
             - "null"
+        split:
+          additionalProperties:
+            format: int64
+            type: integer
+          description: "For a selector: models that go before its targets for a share of the conversations, in percent"
+          type:
+            - object
+            - "null"
         stall_timeout:
           description: Restart an engine that has requests and makes no progress for this long, or none; default 1m, and longer while it is computing
           maxLength: 32
@@ -2523,6 +2590,14 @@ components:
           items:
             type: string
           maxItems: 256
+          type:
+            - array
+            - "null"
+        targets:
+          description: "For a selector: the models, adapters or aliases that answer for it, best first; at most 8 together with split"
+          items:
+            type: string
+          maxItems: 100
           type:
             - array
             - "null"
@@ -4195,6 +4270,26 @@ components:
           type: boolean
       required:
         - pools
+      type: object
+    TargetCount:
+      additionalProperties: false
+      properties:
+        model:
+          description: As the selector names it
+          type: string
+        requests:
+          description: Requests that ended with this target
+          format: int64
+          type: integer
+        skips:
+          additionalProperties:
+            format: int64
+            type: integer
+          description: Requests that another target got instead, by reason
+          type: object
+      required:
+        - model
+        - requests
       type: object
     Task:
       additionalProperties: false
