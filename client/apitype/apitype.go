@@ -39,7 +39,7 @@ type TaskSpec struct {
 	SignalTo  string   `json:"signal,omitempty" enum:"all,leader" doc:"Which processes get SIGTERM: all at once, or only the first. By default, those that handle it, and then the rest"`
 	TTL       string   `json:"ttl,omitempty" format:"span-or-none" maxLength:"32" doc:"Queue TTL, after which the task expires; default: the pool's; none for no limit" example:"1h"`
 
-	MaxRuntime string            `json:"max_runtime,omitempty" format:"time-limit" maxLength:"32" doc:"Time limit over all attempts, after which the task is stopped and fails; default: no limit" example:"4h"`
+	MaxRuntime string            `json:"max_runtime,omitempty" format:"time-limit" maxLength:"32" doc:"Time limit over all attempts, after which the task is stopped and fails; none for the longest that the pool allows. Default: the pool's default_run, or else none" example:"4h"`
 	Retries    int               `json:"retries,omitempty" minimum:"0" maximum:"100" doc:"How many times to restart the task if it fails" example:"3"`
 	Estimate   string            `json:"estimate,omitempty" format:"written-span" maxLength:"32" doc:"Expected run time; helps the task to be backfilled" example:"2h"`
 	Checkpoint string            `json:"checkpoint_every,omitempty" format:"span" maxLength:"32" doc:"How often the task checkpoints; used to choose preemption victims" example:"15m"`
@@ -212,6 +212,10 @@ type Task struct {
 	Index     *int   `json:"index,omitempty" doc:"Its index in the array"`
 	Size      int    `json:"size,omitempty" doc:"Number of tasks in its array; their IDs are consecutive"`
 	ArraySpec string `json:"array_spec,omitempty" doc:"The array specification as submitted" example:"0-99%10"`
+
+	Kind      string   `json:"kind,omitempty" doc:"GPU model that it has, or last had" example:"A100-80GB"`
+	Kinds     []string `json:"kinds,omitempty" doc:"GPU models of its pool that it accepts; absent for any"`
+	Partition string   `json:"partition,omitempty" doc:"The first of slurm.partitions that covers its kinds; absent if its partition is its pool"`
 
 	AboveFloor bool   `json:"above_floor,omitempty" doc:"It is a model worker that gets only GPUs which no other task wants"`
 	Notice     string `json:"notice,omitempty" doc:"What happens to a task that cannot fit beside the GPUs that are kept for models, or of which fewer fit on a GPU than its fraction suggests; also the variables that a task for another tenant did not inherit"`

@@ -30,6 +30,8 @@ type Pool struct {
 	Affects string `json:"affects,omitempty" doc:"Which tasks a new mode makes worse off, one kind per line; only in the response to an update"`
 
 	MaxRun     string      `json:"max_run,omitempty" doc:"Time limit of the caller's batch jobs; absent if they have none"`
+	DefaultRun string      `json:"default_run,omitempty" doc:"Their time limit if they state none; absent if that is max_run"`
+	Kinds      []PoolKind  `json:"kinds,omitempty" doc:"Its kinds of GPU, smallest first, if it has several"`
 	TimeLimits []TimeLimit `json:"time_limits,omitempty" doc:"The rules that can apply to the caller; each limit comes from the first matching rule that sets it"`
 	Advice     string      `json:"advice,omitempty" doc:"A setting that would let waiting jobs start; only for callers who see all tenants"`
 
@@ -89,10 +91,21 @@ type PoolMode struct {
 	Mode string `json:"mode" enum:"static,shadow,dynamic" doc:"static: whole, exclusive GPUs. shadow: like static, but reports what dynamic would do. dynamic: MIG slices and fractional GPUs; idle GPUs are reclaimed"`
 }
 
-// TimeLimit is one of a pool's rules for run time and idle time. A rule with neither limit exempts its tasks.
+// TimeLimit is one of a pool's rules for run time and idle time. A rule that sets no time exempts its tasks.
 type TimeLimit struct {
 	Tenants []string `json:"tenants,omitempty" doc:"Absent for all tenants"`
 	Class   string   `json:"class,omitempty" doc:"Absent for all classes"`
 	MaxRun  string   `json:"max_run,omitempty"`
 	MaxIdle string   `json:"max_idle,omitempty"`
+
+	Kind       string `json:"kind,omitempty" doc:"Kind of GPU; absent for all"`
+	DefaultRun string `json:"default_run,omitempty" doc:"Time limit of training that states none"`
+}
+
+// PoolKind is a GPU model of a pool, with the limits of the caller's batch jobs on it.
+type PoolKind struct {
+	Kind       string `json:"kind" example:"A100-80GB"`
+	Default    bool   `json:"default,omitempty" doc:"Tasks and bookings that name no kind get it, if it could ever hold them"`
+	MaxRun     string `json:"max_run,omitempty"`
+	DefaultRun string `json:"default_run,omitempty"`
 }

@@ -9,7 +9,7 @@ type Report struct {
 	To    string      `json:"to" doc:"Last day, inclusive" example:"2026-11-30"`
 	Since time.Time   `json:"since" doc:"Start of the period: the start of the first day, or of accounting if that is later"`
 	Until time.Time   `json:"until" doc:"End of the period: the end of the last day, or the last recorded time if that is earlier"`
-	By    string      `json:"by" enum:"pool,tenant,day"`
+	By    string      `json:"by" enum:"pool,tenant,day,kind"`
 	Rows  []ReportRow `json:"rows" nullable:"false"`
 	Total ReportRow   `json:"total" doc:"Total of everything that the caller may see"`
 
@@ -21,13 +21,14 @@ type Report struct {
 	Incomplete string `json:"incomplete,omitempty" doc:"What the server lacks of the period that was asked for; absent if the answer is complete"`
 }
 
-// ReportRow holds the figures of one pool, tenant or day.
+// ReportRow holds the figures of one pool, tenant or day, or of a tenant on one kind of GPU.
 //
 // The Held fields are what was actually allocated. The Static fields are the baseline, in which every task has
 // whole GPUs. A parked task is suspended and its GPUs are lent, until it is woken.
 type ReportRow struct {
 	Pool   string  `json:"pool,omitempty"`
 	Tenant string  `json:"tenant,omitempty"`
+	Kind   string  `json:"kind,omitempty" doc:"GPU model; unknown for the hours from before 0.14.0"`
 	Day    string  `json:"day,omitempty" example:"2026-11-01"`
 	Hours  float64 `json:"hours" doc:"Wall-clock hours that the row covers"`
 

@@ -15,7 +15,7 @@ type SlurmSite struct {
 type SlurmAlias struct {
 	Names []string `json:"names" yaml:"names" nullable:"false" doc:"Name patterns, with * and ?."`
 	Pool  string   `json:"pool,omitempty" yaml:"pool,omitempty" doc:"Pool for jobs with such a name. Empty: the name selects none."`
-	Model string   `json:"model,omitempty" yaml:"model,omitempty" doc:"GPU model (H100-80GB) or family (H100) for them. Empty: any."`
+	Model string   `json:"model,omitempty" yaml:"model,omitempty" doc:"Kind of GPU for them, such as H100-80GB, H100 or 4090. Empty: any."`
 }
 
 // NodeType groups the hosts of a pool that have the same number of GPUs of one model.
@@ -26,6 +26,8 @@ type NodeType struct {
 	Architecture string   `json:"architecture,omitempty" example:"Hopper"`
 	GPUs         int      `json:"gpus"`
 	GPUMemoryMiB int64    `json:"gpu_memory_mib,omitempty"`
-	CPUs         int      `json:"cpus" doc:"CPU cores that a task with all these GPUs can have on each of the hosts"`
+	CPUs         int      `json:"cpus" doc:"CPU cores that go with these GPUs on each of the hosts"`
+	HostCPUs     int      `json:"host_cpus,omitempty" doc:"Most CPU cores that a task can have there; more than cpus if the hosts have other GPUs too"`
 	MemoryMiB    int64    `json:"memory_mib" doc:"Host memory of the smallest of the hosts"`
+	Default      bool     `json:"default,omitempty" doc:"Its model is the pool's default_kind"`
 }

@@ -38,7 +38,7 @@ type Tenant struct {
 	Limits     *Resources `json:"limits,omitempty" doc:"Further quota limits, if it has any"`
 	Held       *Resources `json:"held,omitempty" doc:"The tenant's current allocation of the resources covered by limits"`
 	FloorGPUs  int        `json:"floor_gpus,omitempty" doc:"For the tenant models: the GPUs that are kept from other tasks"`
-	Configured bool       `json:"configured,omitempty" doc:"It is defined in the server's configuration file, and cannot be changed through the API"`
+	Configured bool       `json:"configured,omitempty" doc:"It or its group is defined in the server's configuration file, so it cannot be changed through the API"`
 	Problem    string     `json:"problem,omitempty" doc:"Why its entry in the configuration file was refused; it keeps its earlier quotas"`
 	Warning    string     `json:"warning,omitempty" doc:"Whom the quotas hurt, what they will not do, and names that the server does not know, one per line; only in the response to an update"`
 

@@ -39,7 +39,7 @@ func checkConfig(ctx context.Context, c config.Config) error {
 	if installed != "" {
 		c.Kubernetes.Serve, c.Server.Insecure = true, true // The chart's server has these flags.
 	}
-	errs := []error{access.Check(c), configureReplica(&c), storage.CheckRedis(ctx, c.Journal, os.Stderr)}
+	errs := []error{c.CheckPools(), access.Check(c), configureReplica(&c), storage.CheckRedis(ctx, c.Journal, os.Stderr)}
 	if c.Kubernetes.PodTemplate != "" {
 		_, err := kubernetes.ReadPodTemplate(c.Kubernetes.PodTemplate)
 		errs = append(errs, err)

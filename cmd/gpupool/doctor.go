@@ -3,12 +3,16 @@ package main
 import (
 	"context"
 	"log/slog"
+	"slices"
 	"strconv"
 
+	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/cli/admin"
 	"github.com/gpupool/gpupool/internal/cli/doctor"
 	"github.com/gpupool/gpupool/internal/cli/hostcheck"
+	"github.com/gpupool/gpupool/internal/core/gpu"
 	"github.com/gpupool/gpupool/internal/server/config"
+	"github.com/gpupool/gpupool/internal/site/driver/fake"
 	"github.com/gpupool/gpupool/internal/site/driver/nvidia"
 )
 
@@ -75,6 +79,33 @@ func hardwareProbe(cfg config.Config) func(context.Context) (doctor.Hardware, er
 		}
 		return h, nil
 	}
+}
+
+// probeNodes returns a node type for each GPU that a server with this configuration would find on this machine.
+func probeNodes(ctx context.Context, cfg config.Config) (nodes []apitype.NodeType) {
+	add := func(m gpu.Model) {
+		nodes = append(nodes, apitype.NodeType{Model: m.Key, Architecture: m.Arch, GPUs: 1, GPUMemoryMiB: m.MemoryMiB})
+	}
+	switch {
+	case cfg.Server.Fake != "":
+		hosts, _ := fake.ParseHosts(cfg.Server.Fake) // checkConfig reports the error.
+		for _, m := range gpu.Builtin() {
+			hasModel := func(h gpu.HostInfo) bool {
+				return slices.ContainsFunc(h.GPUs, func(g gpu.GPUInfo) bool { return g.Model == m.Key })
+			}
+			if slices.ContainsFunc(hosts, hasModel) {
+				add(m)
+			}
+		}
+	case nvidia.Built && !cfg.Kubernetes.Serve:
+		if o, err := nvidiaOptions(ctx, cfg, slog.New(slog.DiscardHandler)); err == nil {
+			found, _ := nvidia.Probe(ctx, o) // A machine without GPUs can still check a file.
+			for _, g := range found.GPUs {
+				add(g.Model)
+			}
+		}
+	}
+	return nodes
 }
 
 func migState(supported, enabled bool) string {

@@ -81,6 +81,7 @@ func runCLI(env *cmdenv.Env) int {
 	host := admin.Host{
 		Serve:                   serve,
 		CheckConfig:             checkConfig,
+		ProbeNodes:              probeNodes,
 		Journal:                 journaltool.Run,
 		Doctor:                  runDoctor,
 		FreeRAM:                 freeRAM,

@@ -195,6 +195,7 @@ func (a *autoscaler) submit(ctx context.Context, shape workerShape) error {
 	}
 	spec := a.Worker
 	spec.Name = a.workerName()
+	spec.MaxRuntime = "none" // It serves for as long as its cluster does, so the pool's default_run must not end it.
 	spec.GPUs = cmp.Or(shape.slice, strconv.Itoa(shape.gpus))
 	spec.Members = shape.members
 	spec.Labels = map[string]string{Label: a.ID}

@@ -20,6 +20,7 @@ func (s *Server) configurePools(ctx context.Context, l *loop.Loop) error {
 	if err := s.administer(ctx, l, engine.SetPools{Pools: pools}); err != nil {
 		return err
 	}
+	s.groups.setPools(pools)
 	if tasks := l.ExemptFromTimeLimit(); len(tasks) > 0 {
 		s.opts.Log.Warn("max_run does not apply to these tasks, which had already started or were given longer; "+
 			"to limit one, run gpupool task set ID --time LIMIT", "tasks", tasks)

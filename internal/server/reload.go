@@ -43,6 +43,7 @@ func (s *Server) apply(ctx context.Context, c config.Config) error {
 	if err != nil {
 		return err
 	}
+	s.refreshAllGroups(ctx, models.Loop, &c) // First, so that members go straight from their old quotas to the new ones.
 	old := s.reloaded.Swap(&c)
 	if err := s.configureTenants(ctx, models.Loop); err != nil && !models.Loop.IsFollower() {
 		s.reloaded.Store(old)
@@ -77,13 +78,15 @@ func (s *Server) reportConfig(c config.Config) {
 
 // configureTenants applies the tenants of the most recently loaded configuration file.
 func (s *Server) configureTenants(ctx context.Context, l *loop.Loop) error {
-	c := s.latestConfig()
-	tenants := c.WorkTenants()
+	s.groups.applying.Lock()
+	defer s.groups.applying.Unlock()
+	file := s.tenantsOfFile()
+	tenants := file.Tenants
 	for _, warning := range api.QuotaWarnings(l, tenants) {
 		s.opts.Log.Warn(warning)
 	}
 	for _, t := range tenants {
-		if t.Name != work.TenantDefaultsName && !l.Auth().HasTenant(t.Name) {
+		if t.Name != work.TenantDefaultsName && !work.IsGroup(t.Name) && !l.Auth().HasTenant(t.Name) {
 			// An interrupted removal may have left secrets or an account under this name.
 			if err := errors.Join(access.Secrets(s.opts.Config).RemoveAll(t.Name), s.Accounts().Retire(t.Name)); err != nil {
 				return err
@@ -91,14 +94,10 @@ func (s *Server) configureTenants(ctx context.Context, l *loop.Loop) error {
 		}
 	}
 	before := l.Auth().Tenants
-	err := s.administer(ctx, l, engine.ConfigureTenants{
-		Tenants:       tenants,
-		UserLimitGPUs: s.opts.Config.Auth.Users.LimitGPUs,
-		Refused:       slices.Sorted(maps.Keys(c.Refused.In("tenants"))),
-	})
-	if err != nil {
+	if err := s.administer(ctx, l, file); err != nil {
 		return err
 	}
+	go s.logUnmatched(l) // The user database may hang.
 	if warning := api.MissedByDefaults(l); warning != "" {
 		s.opts.Log.Warn(warning)
 	}
@@ -106,6 +105,25 @@ func (s *Server) configureTenants(ctx context.Context, l *loop.Loop) error {
 		s.opts.Log.Warn("these tenants are no longer in the configuration, so they now have the default quotas, or none", "tenants", dropped)
 	}
 	return nil
+}
+
+func (s *Server) tenantsOfFile() engine.ConfigureTenants {
+	c := s.latestConfig()
+	return engine.ConfigureTenants{
+		Tenants:       c.WorkTenants(),
+		UserLimitGPUs: s.opts.Config.Auth.Users.LimitGPUs,
+		Refused:       slices.Sorted(maps.Keys(c.Refused.In("tenants"))),
+	}
+}
+
+// logUnmatched warns of the rules that name a kind, tenant or group which this machine lacks.
+func (s *Server) logUnmatched(l *loop.Loop) {
+	c := *s.latestConfig()
+	c.Kubernetes = s.opts.Config.Kubernetes // A flag may have set it.
+	machine := config.Machine{Nodes: l.NodeTypes, HasTenant: l.Auth().HasTenant}
+	for _, warning := range c.UnmatchedRules(machine) {
+		s.opts.Log.Warn(warning)
+	}
 }
 
 // administer applies a change from the configuration file, and logs whom it hurts.
@@ -120,6 +138,6 @@ func (s *Server) administer(ctx context.Context, l *loop.Loop, change engine.Eve
 // droppedFromFile names the tenants whose quotas came from the configuration file, and no longer do.
 func droppedFromFile(before, after map[string]work.Tenant) []string {
 	return slices.DeleteFunc(slices.Sorted(maps.Keys(before)), func(name string) bool {
-		return before[name].Source != work.FromConfig || after[name].Source == work.FromConfig
+		return !before[name].Source.IsInFile() || after[name].Source.IsInFile()
 	})
 }

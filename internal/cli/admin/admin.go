@@ -7,6 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 	"github.com/gpupool/gpupool/internal/cli/doctor"
 	"github.com/gpupool/gpupool/internal/server/config"
@@ -19,6 +20,8 @@ type Host struct {
 	Serve func(ctx context.Context, o ServeOptions) error
 	// CheckConfig fails if the server would not start, for a reason outside the text of its configuration.
 	CheckConfig func(ctx context.Context, c config.Config) error
+	// ProbeNodes returns the kinds of GPU that a server with this configuration would find, or none; optional.
+	ProbeNodes func(ctx context.Context, c config.Config) []apitype.NodeType
 	// Doctor examines this machine.
 	Doctor func(ctx context.Context, o DoctorOptions) (doctor.Report, error)
 	// FreeRAM returns the host memory that this process may still use.

@@ -4,11 +4,16 @@ import (
 	"context"
 	"errors"
 	"io"
+	"sync"
+	"time"
 
 	"github.com/goccy/go-yaml"
 	"github.com/spf13/cobra"
 
+	"github.com/gpupool/gpupool/client"
+	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/deploy/prometheus"
+	"github.com/gpupool/gpupool/internal/cli/format"
 	"github.com/gpupool/gpupool/internal/server/config"
 )
 
@@ -37,6 +42,9 @@ func (a *app) configCmd() *cobra.Command {
 			if err != nil {
 				return err
 			}
+			for _, w := range a.unmatched(c.Context(), cfg) {
+				a.PrintErrf("gpupool: warning: %s: %s\n", args[0], format.Printable(w))
+			}
 			return a.PrintResult(cfg.WorkPools(), "%s is valid: %d pool(s)", args[0], len(cfg.WorkPools()))
 		},
 	}
@@ -56,6 +64,33 @@ func (a *app) checkConfig(ctx context.Context, path string) (config.Config, erro
 		err = a.CheckConfig(ctx, cfg)
 	}
 	return cfg, errors.Join(cfg.Refused.Err(), err)
+}
+
+// unmatched compares a configuration's rules with the running server, or without one with this machine's GPUs.
+func (a *app) unmatched(ctx context.Context, c config.Config) []string {
+	ask := func(question func(context.Context, *client.Client)) {
+		ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
+		defer cancel()
+		if api, err := a.Connect(); err == nil {
+			question(ctx, api)
+		}
+	}
+	nodes := func() []apitype.NodeType {
+		var site apitype.SlurmSite
+		ask(func(ctx context.Context, api *client.Client) { site, _ = api.SlurmSite(ctx) })
+		if len(site.Nodes) == 0 && a.ProbeNodes != nil {
+			return a.ProbeNodes(ctx, c)
+		}
+		return site.Nodes
+	}
+	hasTenant := func(name string) (exists bool) {
+		ask(func(ctx context.Context, api *client.Client) {
+			_, err := api.Tenant(ctx, name)
+			exists = err == nil
+		})
+		return exists
+	}
+	return c.Unmatched(config.Machine{Nodes: sync.OnceValue(nodes), HasTenant: hasTenant})
 }
 
 // loadConfig reads a configuration file as the server does, and prints its warnings.

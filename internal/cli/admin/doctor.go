@@ -94,6 +94,7 @@ Exit codes: 0 if no check fails (there may be warnings), 1 if one does, 2 for a 
 			if err != nil {
 				return err
 			}
+			r.AddServer(doctor.Server{Unmatched: a.unmatched(c.Context(), o.Config)})
 			var runErr error // It comes last, because a report is wanted most when something has gone wrong.
 			if runTests {
 				runErr = a.runGPUTests(c.Context(), &r)

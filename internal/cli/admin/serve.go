@@ -59,6 +59,9 @@ func (s *serveFlags) options(c *cobra.Command, a *app) (ServeOptions, error) {
 			return ServeOptions{}, cmdenv.Usage(err)
 		}
 	}
+	if err := cfg.CheckPools(); err != nil {
+		return ServeOptions{}, cmdenv.Usage(err)
+	}
 	explicitDataDir := a.Flags.Data != "" || cfg.Server.Data != "" || os.Getenv("GPUPOOL_DATA") != ""
 	if cfg.Server.Data, err = cmdenv.DataDir(cmp.Or(a.Flags.Data, cfg.Server.Data)); err != nil {
 		return ServeOptions{}, err

@@ -16,7 +16,7 @@ func ParseFutureTime(text string, now time.Time) (time.Time, error) {
 	if t, ok := nextClockTime(text, now); ok {
 		return t, nil
 	}
-	if d, err := work.ParseDuration(text); err == nil {
+	if d, err := work.ParseDuration(strings.TrimSuffix(text, " from now")); err == nil {
 		return now.Add(d), nil
 	}
 	if strings.Contains(text, ":") { // Require a time of day, because a date alone may mean the start or the end of its day

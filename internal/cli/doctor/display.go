@@ -9,12 +9,16 @@ import (
 // maxDisplayCardMiB is the most memory of a card that is taken to be there for a monitor. A T4 has twice as much.
 const maxDisplayCardMiB = 8 << 10
 
+// managedGPUs lists the GPUs that the configuration does not exclude.
+func (hc *hostChecker) managedGPUs() []GPU {
+	return slices.DeleteFunc(slices.Clone(hc.gpus), func(g GPU) bool {
+		return slices.Contains(hc.opts.ExcludedGPUs, strconv.Itoa(g.Index)) || slices.Contains(hc.opts.ExcludedGPUs, g.UUID)
+	})
+}
+
 // checkDisplayCard warns of a small GPU beside far larger ones, because a job that names no kind can get it.
 func (hc *hostChecker) checkDisplayCard() Result {
-	excluded := slices.Clone(hc.opts.ExcludedGPUs)
-	managed := slices.DeleteFunc(slices.Clone(hc.gpus), func(g GPU) bool {
-		return slices.Contains(excluded, strconv.Itoa(g.Index)) || slices.Contains(excluded, g.UUID)
-	})
+	excluded, managed := slices.Clone(hc.opts.ExcludedGPUs), hc.managedGPUs()
 	var largestMiB int64
 	for _, g := range managed {
 		largestMiB = max(largestMiB, g.MemoryMiB)

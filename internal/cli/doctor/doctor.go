@@ -215,7 +215,7 @@ func verdict(rs []Result, e *hostChecker) string {
 		}
 	}
 	gpus := "GPU"
-	if n := len(e.gpus); n > 1 {
+	if n := len(e.managedGPUs()); n > 1 {
 		gpus = plural(n, "GPU")
 	}
 	switch {

@@ -16,6 +16,8 @@ type Server struct {
 
 	Namesake string // "user" or "group", if one is named like the models' tenant and no admin has configured its own
 
+	Unmatched []string // the rules that name a kind, tenant or group which this machine lacks
+
 	CertificateExpires time.Time
 	ClockOffset        time.Duration // how far the running scheduler's clock is ahead of the system clock
 	CredentialsRefused bool          // by the Kubernetes API server
@@ -32,6 +34,9 @@ func (r *Report) AddServer(s Server) {
 	}
 	if s.FloorProblem != "" {
 		r.add("gpupool", "floor", warn("%s", format.Printable(s.FloorProblem)))
+	}
+	for _, warning := range s.Unmatched {
+		r.add("gpupool", "rules", warn("%s", format.Printable(warning)))
 	}
 	if s.Namesake != "" {
 		r.add("gpupool", "tenants", warn("the %[1]s %[2]s is named like the built-in tenant, so its tasks belong to the tenant %[3]s: "+

@@ -67,6 +67,15 @@ func poolNotes(p apitype.Pool) (out []string) {
 	if p.Warning != "" {
 		out = append(out, fmt.Sprintf("pool %s: %s", p.Name, p.Warning))
 	}
+	var defaults []string
+	for _, kind := range p.Kinds {
+		if kind.Default {
+			defaults = append(defaults, format.Printable(kind.Kind))
+		}
+	}
+	if len(defaults) > 0 {
+		out = append(out, fmt.Sprintf("pool %s: tasks that name no kind get %s, if that could ever hold them", p.Name, strings.Join(defaults, " or ")))
+	}
 	for i, rule := range p.TimeLimits {
 		out = append(out, fmt.Sprintf("pool %s: %s", p.Name, describeTimeLimit(rule, i > 0)))
 	}
@@ -102,12 +111,18 @@ func describeTimeLimit(rule apitype.TimeLimit, followsAnother bool) string {
 	if rule.MaxRun != "" {
 		limits = append(limits, "a time limit of "+rule.MaxRun)
 	}
+	if rule.DefaultRun != "" {
+		limits = append(limits, "a default of "+rule.DefaultRun+" for training")
+	}
 	if rule.MaxIdle != "" {
 		limits = append(limits, "an idle limit of "+rule.MaxIdle)
 	}
 	text := strings.TrimSpace(rule.Class + " tasks")
 	if len(rule.Tenants) > 0 {
 		text += " of " + strings.Join(rule.Tenants, ", ")
+	}
+	if rule.Kind != "" {
+		text += " on " + rule.Kind
 	}
 	text += " have " + cmp.Or(strings.Join(limits, " and "), "no limits")
 	if followsAnother {

@@ -123,6 +123,7 @@ func (a *app) rayTask(api *client.Client, r *rayFlags, headArgs ...string) (apit
 	spec.Command = append(spec.Command, headArgs...)
 
 	spec.Name = r.Name
+	spec.MaxRuntime = "none" // A cluster has no flag by which to ask for more than the pool's default_run.
 	spec.GPUs = "0"
 	spec.Labels = map[string]string{ray.Label: id}
 	spec.Grace = r.Grace.String()

@@ -8,6 +8,7 @@ import (
 	"math"
 	"path/filepath"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/spf13/pflag"
@@ -72,9 +73,9 @@ func (a *app) writeSavings(ctx context.Context, w io.Writer, api *client.Client,
 // "Static" figures are what whole, exclusive GPUs would have needed, and "held" figures are what was actually
 // allocated. "Unknown" hours have no utilisation samples.
 func savingsCSV(w io.Writer, s *savings) error {
-	head := []string{s.By, "clock_hours", "static_gpu_hours", "static_idle_gpu_hours", "static_unknown_gpu_hours", "held_gpu_hours", "held_idle_gpu_hours", "held_unknown_gpu_hours",
+	head := append(strings.Fields(s.keyColumns()), "clock_hours", "static_gpu_hours", "static_idle_gpu_hours", "static_unknown_gpu_hours", "held_gpu_hours", "held_idle_gpu_hours", "held_unknown_gpu_hours",
 		"static_gpus_peak", "static_gpus_mean", "in_use_gpus_peak", "in_use_gpus_mean", "placed_tasks", "waited_seconds", "woken_tasks", "woken_waited_seconds",
-		"succeeded_tasks", "failed_tasks", "cancelled_tasks", "expired_tasks", "moves", "failed_moves", "preemptions"}
+		"succeeded_tasks", "failed_tasks", "cancelled_tasks", "expired_tasks", "moves", "failed_moves", "preemptions")
 	if s.Saved != nil {
 		head = append(head, "saved_"+s.Saved.Currency)
 	}
@@ -84,13 +85,13 @@ func savingsCSV(w io.Writer, s *savings) error {
 		if x.InUsePeak != nil && x.InUseMean != nil {
 			peak, mean = *x.InUsePeak, *x.InUseMean
 		}
-		figures := []any{nameOf(x), x.Hours, x.StaticHours, x.StaticIdle, x.StaticUnknown, x.HeldHours, x.HeldIdle, x.HeldUnknown,
+		figures := []any{x.Hours, x.StaticHours, x.StaticIdle, x.StaticUnknown, x.HeldHours, x.HeldIdle, x.HeldUnknown,
 			x.StaticPeak, x.StaticMean, peak, mean, x.Placed, x.WaitedS, x.Woken, x.WokenS,
 			x.Succeeded, x.Failed, x.Cancelled, x.Expired, x.Moves, x.MoveFailed, x.Preempted}
 		if s.Saved != nil {
 			figures = append(figures, (x.StaticHours-x.HeldHours)*s.Saved.Price)
 		}
-		var line []string
+		line := s.keyOf(x)
 		for _, figure := range figures {
 			if f, ok := figure.(float64); ok {
 				figure = strconv.FormatFloat(math.Round(f*1e6)/1e6, 'f', -1, 64)

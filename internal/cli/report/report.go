@@ -54,7 +54,7 @@ type moneySaved struct {
 	PaybackMonths *float64 `json:"months_until_paid_back,omitempty"` // nil without a cost or without savings
 }
 
-var groupings = []string{"pool", "tenant", "day"}
+var groupings = []string{"pool", "tenant", "day", "kind"}
 
 func (a *app) reportCmd() *cobra.Command {
 	var r reportFlags
@@ -72,6 +72,7 @@ Days are in UTC, and the last 25 months are kept. docs/savings.md defines every 
 what is not counted. The web UI plots them under Usage.`,
 		Example: `  gpupool report
   gpupool report --since 7d --by tenant
+  gpupool report --by kind -o csv
   gpupool report --since 2026-11-01 --until 2026-11-30 --price 2.50`,
 		PersistentPreRunE: func(c *cobra.Command, _ []string) error { // overrides the root command's check, which rejects csv and html
 			if err := r.readExportFlags(a, c.Flags()); err != nil {
@@ -97,7 +98,7 @@ what is not counted. The web UI plots them under Usage.`,
 	f := c.Flags()
 	f.StringVar(&r.since, "since", "30d", "first day, such as 2026-11-01, or a number of days including today")
 	f.StringVar(&r.To, "until", "", "last day, inclusive (default today)")
-	f.StringVar(&r.By, "by", "pool", "group rows by pool, tenant or day")
+	f.StringVar(&r.By, "by", "pool", "group rows by pool, tenant, day, or kind (of GPU, for each tenant)")
 	f.Float64Var(&r.price, "price", 0, "price per GPU hour; 0 omits costs")
 	f.StringVar(&r.currency, "currency", "USD", "currency label for --price")
 	r.registerExportFlags(f)
@@ -195,7 +196,8 @@ func (s *savings) rowsWithTotal() []apitype.ReportRow { return append(slices.Clo
 //	WOKEN         parked (suspended) tasks that got GPUs again
 //	MOVES         parks, resizes and restarts of running tasks
 func (s *savings) head(wide bool) []string {
-	head := []string{strings.ToUpper(s.By), "STATIC GPU-H", "HELD GPU-H", "SAVING", "STATIC GPUS", "GPUS IN USE", "FEWER", "IDLE STATIC", "IDLE HELD", "UNKNOWN"}
+	head := append(strings.Fields(strings.ToUpper(s.keyColumns())),
+		"STATIC GPU-H", "HELD GPU-H", "SAVING", "STATIC GPUS", "GPUS IN USE", "FEWER", "IDLE STATIC", "IDLE HELD", "UNKNOWN")
 	if s.Saved != nil {
 		head = append(head, "SAVED "+s.Saved.Currency)
 	}
@@ -206,7 +208,22 @@ func (s *savings) head(wide bool) []string {
 	return head
 }
 
-func nameOf(x apitype.ReportRow) string { return cmp.Or(x.Pool, x.Tenant, x.Day, "TOTAL") }
+// keyColumns names the columns that tell the rows apart.
+func (s *savings) keyColumns() string {
+	if s.By == "kind" {
+		return "tenant kind"
+	}
+	return s.By
+}
+
+// keyOf returns a row's cells for keyColumns.
+func (s *savings) keyOf(x apitype.ReportRow) []string {
+	key := []string{cmp.Or(x.Pool, x.Tenant, x.Day, "TOTAL")}
+	if s.By == "kind" {
+		key = append(key, x.Kind)
+	}
+	return key
+}
 
 // cells formats a row. GPU counts are the peak and the mean.
 func (s *savings) cells(x apitype.ReportRow, wide bool) []string {
@@ -216,9 +233,9 @@ func (s *savings) cells(x apitype.ReportRow, wide bool) []string {
 		inUse = peakAndMean(*x.InUsePeak, *x.InUseMean)
 		fewer = peakAndMean(x.StaticPeak-*x.InUsePeak, x.StaticMean-*x.InUseMean)
 	}
-	out := []string{nameOf(x), gpuHours(x.StaticHours), gpuHours(x.HeldHours), percent(x.StaticHours-x.HeldHours, x.StaticHours),
+	out := append(s.keyOf(x), gpuHours(x.StaticHours), gpuHours(x.HeldHours), percent(x.StaticHours-x.HeldHours, x.StaticHours),
 		peakAndMean(x.StaticPeak, x.StaticMean), inUse, fewer, idleShare(x.StaticIdle, x.StaticHours, x.StaticUnknown), idleShare(x.HeldIdle, x.HeldHours, x.HeldUnknown),
-		percent(x.StaticUnknown, x.StaticHours)}
+		percent(x.StaticUnknown, x.StaticHours))
 	if s.Saved != nil {
 		out = append(out, fmt.Sprintf("%.2f", (x.StaticHours-x.HeldHours)*s.Saved.Price))
 	}

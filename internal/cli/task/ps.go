@@ -97,7 +97,7 @@ func (a *app) psCmd() *cobra.Command {
 				return a.Print(tasks, func(io.Writer, bool) {})
 			}
 			return a.Print(tasks, func(w io.Writer, wide bool) {
-				WriteTable(a.Env, w, tasks, wide, all)
+				writeTable(a.Env, w, tasks, wide, all, all && hasSeveralKinds(ctx, api, tasks))
 				mentionRejected(ctx, a.Err, api, q)
 				if len(states) == 0 && !all {
 					mentionExpired(ctx, a.Err, api, q)
@@ -106,7 +106,7 @@ func (a *app) psCmd() *cobra.Command {
 		}),
 	}
 	f := c.Flags()
-	f.BoolVarP(&all, "all", "a", false, "include ended tasks, and show run times")
+	f.BoolVarP(&all, "all", "a", false, "include ended tasks, and show run times and kinds of GPU")
 	f.StringSliceVar(&states, "state", nil, "only tasks in these states, such as queued (or pending), running, failed")
 	f.StringVar(&q.Tenant, "tenant", "", "only this tenant's tasks")
 	f.StringVar(&q.Pool, "pool", "", "only tasks in this pool")
@@ -144,6 +144,44 @@ func mentionExpired(ctx context.Context, w io.Writer, api *client.Client, q clie
 
 // WriteTable prints tasks as ps does. all is true if the list may include ended tasks.
 func WriteTable(env *cmdenv.Env, w io.Writer, tasks []apitype.Task, wide, all bool) {
+	writeTable(env, w, tasks, wide, all, false /* withKinds */)
+}
+
+// hasSeveralKinds reports whether the kinds of GPU that some tasks had do not go without saying.
+func hasSeveralKinds(ctx context.Context, api *client.Client, tasks []apitype.Task) bool {
+	if kinds := kindsOf(tasks); len(kinds) != 1 {
+		return len(kinds) > 1
+	}
+	pools, _ := api.Pools(ctx) // The list is useful without.
+	return slices.ContainsFunc(pools, func(p apitype.Pool) bool { return len(p.Kinds) > 1 })
+}
+
+func kindsOf(tasks []apitype.Task) (kinds []string) {
+	for i := range tasks {
+		if kind := tasks[i].Kind; kind != "" && !slices.Contains(kinds, kind) {
+			kinds = append(kinds, kind)
+		}
+	}
+	return kinds
+}
+
+// withKind adds to a row's last column the kinds of GPU that its tasks had. A column of its own would break scripts.
+func withKind(where string, t apitype.Task, sweep []*apitype.Task) string {
+	tasks := []apitype.Task{t}
+	for _, x := range sweep {
+		tasks = append(tasks, *x)
+	}
+	switch kinds := format.Printable(strings.Join(kindsOf(tasks), " and ")); {
+	case kinds == "" || t.State == string(work.Queued):
+		return where
+	case t.Terminal():
+		return strings.TrimSuffix("ran on "+kinds+"; "+where, "; ")
+	default:
+		return where + " (" + kinds + ")"
+	}
+}
+
+func writeTable(env *cmdenv.Env, w io.Writer, tasks []apitype.Task, wide, all, withKinds bool) {
 	if len(tasks) == 0 {
 		hint := "no tasks"
 		if !all {
@@ -174,6 +212,9 @@ func WriteTable(env *cmdenv.Env, w io.Writer, tasks []apitype.Task, wide, all bo
 		where := sweeps.Placement(t)
 		if width == 0 && len(t.Members) == 0 {
 			where = format.Truncate(where, format.ReasonWidth)
+		}
+		if withKinds {
+			where = withKind(where, t, sweeps[t.Array])
 		}
 		if restarts := describeRestarts(t); restarts != "" && t.State != string(work.Queued) && len(sweeps[t.Array]) <= 1 {
 			where = strings.TrimSpace(where + " (restarted " + restarts + ")") // A queued task's reason says that already.

@@ -57,7 +57,7 @@ func (s *specFlags) register(c *cobra.Command) {
 	f.StringVar(&s.spec.Grace, "grace", "", "grace period between SIGTERM and SIGKILL, such as 30s")
 	f.StringVar(&s.spec.SignalTo, "signal", "", "which processes get SIGTERM: all, or leader for the first only (default: those that handle it, then the rest)")
 	f.StringVar(&s.spec.TTL, "ttl", "", "queue TTL: expire after waiting this long behind other tenants, such as 1h, or none")
-	f.StringVar(&s.spec.MaxRuntime, "max-runtime", "", "time limit, such as 4h or 1-12:00:00 (default: none)")
+	f.StringVar(&s.spec.MaxRuntime, "max-runtime", "", "time limit, such as 4h or 1-12:00:00, or none (default: set by the pool)")
 	wrapTimeLimitFlag(c, false /* changes */)
 	f.IntVar(&s.spec.Retries, "retries", 0, "restart it up to this many times if it fails")
 	f.StringVar(&s.spec.Estimate, "estimate", "", "expected run time, such as 2h; helps it to be backfilled")

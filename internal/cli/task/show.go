@@ -72,6 +72,11 @@ func writeTaskDetail(w io.Writer, x apitype.Explanation) {
 	line("priority", t.Priority)
 	line("class", t.Class)
 	line("request", t.Request)
+	if len(t.Members) > 0 {
+		line("runs on", t.Kind)
+	} else {
+		line("ran on", t.Kind)
+	}
 	if t.CPUs > 0 {
 		line("cpus", format.Count(t.CPUs))
 	}

@@ -6,12 +6,14 @@ import (
 	"io"
 	"net/http"
 	"os"
+	"strings"
 	"time"
 
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 	"github.com/gpupool/gpupool/internal/cli/format"
+	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/site/program"
 )
 
@@ -48,7 +50,10 @@ func (a *app) submit(ctx, retryCtx context.Context, api *client.Client, spec api
 	if t.Notice != "" {
 		a.PrintErrf("task %d: %s\n", t.ID, t.Notice)
 	}
-	if spec.MaxRuntime == "" && t.MaxRuntime != "" {
+	if len(t.Kinds) > 0 && !strings.Contains(work.NormalizeGPUs(spec.GPUs), ":") {
+		a.PrintErrf("task %d: pool %s gives it GPUs of the kind %s; --gpus N:KIND chooses\n", t.ID, t.Pool, format.Printable(strings.Join(t.Kinds, " or ")))
+	}
+	if limit, _ := work.ParseTimeLimit(spec.MaxRuntime); limit == 0 && t.MaxRuntime != "" {
 		a.PrintErrf("task %d: pool %s gives it a time limit of %s\n", t.ID, t.Pool, t.MaxRuntime)
 	}
 	if t.MaxIdle != "" {

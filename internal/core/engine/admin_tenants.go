@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 
 	"github.com/gpupool/gpupool/internal/core/engine/quota"
 	"github.com/gpupool/gpupool/internal/core/work"
@@ -13,7 +14,8 @@ import (
 
 // ConfigureTenants atomically applies the tenants in the configuration file. The entry named work.TenantDefaultsName
 // holds the default quotas for new tenants. A tenant that is no longer listed reverts to the defaults. Unlisted tenants
-// that were set through the API are not changed, and neither are defaults that were.
+// that were set through the API are not changed, and neither are defaults that were. An entry that names a group
+// (work.IsGroup) gives its quotas to each member that is not listed.
 type ConfigureTenants struct {
 	Tenants       []work.Tenant
 	UserLimitGPUs float64 // default quota limit of a Unix user's tenant; 0 means the general default
@@ -28,7 +30,8 @@ func (ev ConfigureTenants) apply(e *Engine) { e.out.Err = e.admin.configureTenan
 func (am *admin) configureTenants(ev ConfigureTenants) error {
 	var defaults work.Tenant
 	listed := map[string]bool{}
-	for _, t := range ev.Tenants {
+	named := slices.DeleteFunc(slices.Clone(ev.Tenants), func(t work.Tenant) bool { return work.IsGroup(t.Name) })
+	for _, t := range named {
 		if err := am.validateTenant(t); err != nil {
 			return err
 		}
@@ -37,9 +40,7 @@ func (am *admin) configureTenants(ev ConfigureTenants) error {
 			defaults = t
 		}
 	}
-	kept := func(name string) bool {
-		return !listed[name] && (slices.Contains(ev.Refused, name) || slices.Contains(ev.Refused, ""))
-	}
+	kept := func(name string) bool { return !listed[name] && ev.refuses(name) }
 	adminsDefaults := !listed[work.TenantDefaultsName] && am.quota.Defaults().Source == work.FromAdmin
 	if !adminsDefaults && !kept(work.TenantDefaultsName) && !sameTenant(defaults, am.quota.Defaults()) {
 		am.emit(DefaultsSet{Defaults: defaults})
@@ -47,12 +48,14 @@ func (am *admin) configureTenants(ev ConfigureTenants) error {
 
 	// Apply the current defaults to the tenants that were dropped from the configuration, now or earlier.
 	for _, old := range am.quota.Tenants() {
-		dropped := old.Source == work.FromConfig && !kept(old.Name)
-		if !listed[old.Name] && (dropped || old.Source == work.FromDefaults) {
+		if listed[old.Name] || am.followGroups(old, ev) {
+			continue
+		}
+		if dropped := old.Source.IsInFile() && !kept(old.Name); dropped || old.Source == work.FromDefaults {
 			am.followDefaults(old, ev.UserLimitGPUs)
 		}
 	}
-	for _, t := range ev.Tenants {
+	for _, t := range named {
 		if old := am.quota.Tenant(t.Name); old != nil {
 			t.Owner = old.Owner
 		}
@@ -67,6 +70,11 @@ func (am *admin) configureTenants(ev ConfigureTenants) error {
 		}
 	}
 	return nil
+}
+
+// refuses reports whether the entry with this name may be among the file's bad ones.
+func (ev ConfigureTenants) refuses(name string) bool {
+	return slices.Contains(ev.Refused, name) || slices.Contains(ev.Refused, "")
 }
 
 // followDefaults replaces a tenant's quotas with the defaults, whose later changes it then follows too.
@@ -94,7 +102,7 @@ func (am *admin) resetQuota(ev ResetQuota) error {
 		return work.Invalidf("expected a tenant, got %q, which stands for the defaults themselves: set its limits to none instead", ev.Tenant)
 	case t == nil:
 		return work.NotFoundf("tenant %q not found: gpupool quota lists them", ev.Tenant)
-	case t.Source == work.FromConfig:
+	case t.Source.IsInFile():
 		return am.errConfigured(t.Name)
 	case t.Name == work.ModelsTenant: // The defaults do not apply to the models.
 		am.storeTenant(work.Tenant{Name: t.Name, Owner: t.Owner, Source: work.FromServer})
@@ -139,7 +147,7 @@ func (am *admin) setTenant(t work.Tenant) error {
 	switch old := am.quota.Tenant(t.Name); {
 	case old == nil:
 		t = am.quota.WithDefaults(t)
-	case old.Source == work.FromConfig && t.Source != work.FromConfig:
+	case old.Source.IsInFile() && t.Source != old.Source:
 		return am.errConfigured(t.Name)
 	}
 	if err := am.validateTenant(t); err != nil {
@@ -156,6 +164,10 @@ func (am *admin) validateTenant(t work.Tenant) error {
 }
 
 func (am *admin) errConfigured(tenant string) error {
+	if t := am.quota.Tenant(tenant); t.Source == work.FromGroup {
+		return work.Conflictf("tenant %s has the quota of a group (it is in %s), and only an entry with its own name overrides that: %s",
+			tenant, strings.Join(t.Groups, ", "), am.howToEditTenants())
+	}
 	return work.Conflictf("tenant %s is defined in the server's configuration file: %s", tenant, am.howToEditTenants())
 }
 
@@ -169,7 +181,8 @@ func (am *admin) howToEditTenants() string {
 func (am *admin) storeTenant(t work.Tenant) {
 	t.Created = am.now
 	if old := am.quota.Tenant(t.Name); old != nil {
-		if t.Created = old.Created; sameTenant(*old, t) {
+		t.Created, t.Groups = old.Created, old.Groups
+		if sameTenant(*old, t) {
 			return
 		}
 	}

@@ -188,7 +188,8 @@ func (rf riskFinder) reclaimableMilli(t *Task) int {
 		return excess
 	}
 	capacity, _, _ := rf.cluster.Capacity(t.pool.Name)
-	return min(excess, rf.unusedGuarantees-max(capacity-t.pool.shares.HeldMilli(), 0))
+	inPool := rf.unusedGuarantees - max(capacity-t.pool.shares.HeldMilli(), 0)
+	return min(excess, max(inPool, rf.placer.shortfallByKind(t, t.lease.heldParts())))
 }
 
 // whyCannotStart says why the settings keep a queued task from starting even on free GPUs, or returns "".

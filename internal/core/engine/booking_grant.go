@@ -28,23 +28,29 @@ type bookingPolicy struct {
 	lifecycle  *lifecycle
 }
 
-func (bp *bookingPolicy) book(ev Book) error {
-	p, tenant := bp.pools.byName[ev.Pool], bp.quota.Tenant(ev.Tenant)
+func (bp *bookingPolicy) validate(ev Book) error {
 	switch {
-	case p == nil:
+	case bp.pools.byName[ev.Pool] == nil:
 		return work.NotFoundf("pool %q not found: gpupool pools lists them", ev.Pool)
-	case tenant == nil:
+	case bp.quota.Tenant(ev.Tenant) == nil:
 		return work.NotFoundf("tenant %q not found: an admin can create it with gpupool tenants create %s",
 			ev.Tenant, ev.Tenant)
 	case ev.GPUs < 1 || ev.Duration <= 0:
 		return work.Invalidf("a booking needs at least one GPU and a positive duration")
 	}
+	return nil
+}
 
+func (bp *bookingPolicy) book(ev Book) error {
+	if err := bp.validate(ev); err != nil {
+		return err
+	}
+	p := bp.pools.byName[ev.Pool]
 	if inPool := bp.cluster.Kinds(p.Name); ev.Kind != "" && len(bp.allowedKinds(ev)) == 0 {
 		return work.Invalidf("pool %s has no GPU of the kind %q: its kinds are %s", p.Name, ev.Kind, cmp.Or(strings.Join(inPool, ", "), "not known yet"))
 	}
 
-	ev.From = max(ev.From, bp.now)
+	ev.From, ev.Kind = max(ev.From, bp.now), cmp.Or(ev.Kind, bp.defaultKind(p, ev))
 	b, refusal := bp.plan(ev)
 	if refusal != nil {
 		if e, ok := errors.AsType[*work.Error](refusal); ok {
@@ -55,6 +61,15 @@ func (bp *bookingPolicy) book(ev Book) error {
 	bp.out.Task = work.TaskID(b.ID) // The reply carries the booking's ID in this field.
 	bp.emit(Booked{Booking: *b})
 	return nil
+}
+
+// defaultKind returns the pool's default kind, if that could ever hold a booking within its tenant's quota, or else "".
+func (bp *bookingPolicy) defaultKind(p *pool, ev Book) string {
+	kinds := slices.DeleteFunc(bp.cluster.Kinds(p.Name), func(key string) bool {
+		return !work.IsKind(p.DefaultKind, key) || !bp.quota.MayEverUse(ev.Tenant, key, 1000*ev.GPUs) ||
+			len(bp.suitableGPUs(p, work.Request{GPUs: 1, Models: []string{key}})) < ev.GPUs
+	})
+	return strings.Join(kinds, "|")
 }
 
 // allowedKinds returns the models of its pool that a request names.
@@ -78,10 +93,7 @@ func (bp *bookingPolicy) plan(ev Book) (*work.Booking, error) {
 
 	gpus := bp.chooseGPUs(b, ev.GPUs, false /* spareReserved */)
 	if len(gpus) < ev.GPUs {
-		return nil, work.Conflictf("cannot book %s: only %d are available in pool %s at that time; "+
-			"gpupool book lists other bookings; a booking has GPUs of one kind, spares the models' floor, and never preempts a task that has already started, "+
-			"so it gets GPUs only if their tasks' time limits end in time",
-			wanted, len(gpus), p.Name)
+		return nil, bp.whyTooFew(b, ev.GPUs, wanted, len(gpus))
 	}
 	if !ev.Operator && bp.beginsWithinADay(b) {
 		if gpus = bp.chooseGPUs(b, ev.GPUs, true /* spareReserved */); len(gpus) < ev.GPUs {
@@ -109,9 +121,46 @@ func (bp *bookingPolicy) plan(ev Book) (*work.Booking, error) {
 	return b, nil
 }
 
+// whyTooFew explains why a booking of n GPUs, which wanted describes, can get only some.
+func (bp *bookingPolicy) whyTooFew(b *work.Booking, n int, wanted string, available int) error {
+	if all := bp.maintenanceDuring(b); all != nil {
+		return work.Conflictf("cannot book %s: booking %d has all GPUs of pool %s from %s to %s", wanted, all.ID, b.Pool, all.From.Text(), all.To.Text())
+	}
+	var overLimit error
+	anyWithinLimit := false
+	for _, kind := range bp.cluster.Kinds(b.Pool) {
+		if len(b.AllowedKinds) == 0 || slices.Contains(b.AllowedKinds, kind) {
+			err := bp.checkKindLimit(b, kind, n)
+			overLimit, anyWithinLimit = cmp.Or(overLimit, err), anyWithinLimit || err == nil
+		}
+	}
+	if overLimit != nil && !anyWithinLimit {
+		return overLimit
+	}
+	err := work.Errorf(work.CodeConflict, "cannot book %s: only %d are available in pool %s at that time; "+
+		"gpupool book lists other bookings; a booking has GPUs of one kind, spares the models' floor, and never preempts a task that has already started, "+
+		"so it gets GPUs only if their tasks' time limits end in time",
+		wanted, available, b.Pool)
+	if overLimit != nil {
+		err.Msg += "; on another kind, " + overLimit.Error()
+	}
+	return err
+}
+
+// checkKindLimit rejects n GPUs of one model for a booking, if with its tenant's others they exceed a limit on that model.
+func (bp *bookingPolicy) checkKindLimit(b *work.Booking, model string, n int) error {
+	var booked []int
+	for _, o := range bp.bookings.All() {
+		if o.Tenant == b.Tenant && o.ID != b.ID && !o.All && o.From < b.To && b.From < o.To { // A limit spans all pools.
+			booked = append(booked, bp.bookings.GPUs(o)...)
+		}
+	}
+	return bp.quota.CheckBookedModel(b.Tenant, model, n, booked)
+}
+
 // kindToShow returns the model of a booking's GPUs, or "" if that goes without saying.
 func (en *env) kindToShow(b *work.Booking) string {
-	if len(b.GPUs) == 0 || b.GPUs[0] >= len(en.cluster.GPUs) || len(en.cluster.Kinds(b.Pool)) < 2 && len(b.AllowedKinds) == 0 {
+	if b.All || len(b.GPUs) == 0 || b.GPUs[0] >= len(en.cluster.GPUs) || len(en.cluster.Kinds(b.Pool)) < 2 && len(b.AllowedKinds) == 0 {
 		return b.Kind
 	}
 	return cmp.Or(b.Kind, en.gpuAt(b.GPUs[0]).Model)
@@ -176,10 +225,11 @@ func (bp *bookingPolicy) checkLimits(p *pool, tenant *work.Tenant, b *work.Booki
 	open := 0   // the tenant's bookings
 	booked := 0 // the GPUs of those that overlap b
 	for _, o := range bp.bookings.All() {
-		if o.Tenant == tenant.Name {
-			open++
+		if o.Tenant != tenant.Name || o.All {
+			continue
 		}
-		if o.Tenant == tenant.Name && o.Overlaps(b) {
+		open++
+		if o.Overlaps(b) {
 			booked += len(o.GPUs)
 		}
 	}
@@ -218,6 +268,9 @@ func (bp *bookingPolicy) chooseGPUs(b *work.Booking, n int, spareReserved bool) 
 	for _, first := range bp.cluster.GPUs {
 		if !tried[first.Model] && (len(b.AllowedKinds) == 0 || slices.Contains(b.AllowedKinds, first.Model)) {
 			tried[first.Model] = true
+			if bp.checkKindLimit(b, first.Model, n) != nil {
+				continue
+			}
 			allowed := func(g int) bool { return bp.gpuAt(g).Model == first.Model && mayHave(g) }
 			if gpus := bp.chooseAmong(b, n, allowed); len(gpus) > len(best) {
 				best = gpus

@@ -14,6 +14,9 @@ import (
 // leaveUnusableGPUs moves the bookings that need it, and reports whether any changed.
 func (bp *bookingPolicy) leaveUnusableGPUs() (changed bool) {
 	for _, b := range bp.bookings.All() {
+		if b.All { // It has nowhere to move, and its GPUs are meant to go out of service.
+			continue
+		}
 		unusable := bp.unusableGPUs(b, b.GPUs)
 		mayMoveNow := len(unusable) > 0 && bp.pools.byName[b.Pool].scheduled
 		if !mayMoveNow && slices.Equal(unusable, b.UnusableGPUs) {

@@ -56,7 +56,7 @@ func (bp *bookingPolicy) review(b *booking.Entry) {
 	case bp.now >= b.To:
 		bp.end(b, "it reached its end time")
 		return
-	case len(unused) == 0: // All GPUs are in use.
+	case len(unused) == 0 || b.All: // All GPUs are in use, by tasks or for maintenance.
 		reviewed.ReviewAt = bp.now.Add(unusedTimeout)
 		reviewed.UnusedSince = 0
 	case b.UnusedSince == 0: // Some are newly unused: start the timeout.

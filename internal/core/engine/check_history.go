@@ -152,7 +152,7 @@ func (h *HistoryChecker) checkQuotaLimit(f Placed) error {
 	for name, limit := range tenant.LimitModels { // map order is irrelevant: any violation may be reported
 		// Sum the new allocations that are on this GPU model.
 		added := work.TotalMilli(slices.DeleteFunc(slices.Clone(f.Parts), func(p work.Part) bool {
-			return len(p.Slices) == 0 || !work.MatchesModel(name, e.gpuAt(p.Slices[0].GPU).Model)
+			return len(p.Slices) == 0 || !work.IsKind(name, e.gpuAt(p.Slices[0].GPU).Model)
 		}))
 		if held := e.quota.HeldOfModel(tenant.Name, name) + added; added > 0 && float64(held) > limit*1000 {
 			return fmt.Errorf("tenant %s now holds %d thousandths of %s, its limit is %g GPUs", tenant.Name, held, name, limit)

@@ -221,6 +221,7 @@ type Verdict struct {
 
 	ForeignMiB int64
 	External   bool
+	Excluded   bool
 	HostFaults string
 	Precaution bool
 }

@@ -34,7 +34,11 @@ func (es *estimator) awaitsLimit(r *Reservation) bool {
 	decides := func(l *Lease) bool {
 		return es.blocks(l, es.tasks[r.Task]) && es.hasUnknownLength(l) && es.latestReleaseTime(l.task) >= r.At
 	}
-	return !r.preempts() && anyGPU(r.Parts, func(g int) bool { return slices.ContainsFunc(es.leasesOnGPU(g), decides) })
+	if r.preempts() {
+		return false
+	}
+	at, atLimit := es.hostFreeAt(es.tasks[r.Task])
+	return atLimit && at >= r.At || anyGPU(r.Parts, func(g int) bool { return slices.ContainsFunc(es.leasesOnGPU(g), decides) })
 }
 
 // latestStarts bounds the starts of the tasks of a simulation that has run. It leaves out those that have no bound, and

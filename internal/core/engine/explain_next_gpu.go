@@ -24,6 +24,7 @@ func (e *Engine) NextGPU(poolName, tenant string) (next NextGPU) {
 		return next
 	}
 	plain := e.plainTask(p, tenant)
+	e.admission.addDefaults(plain.Spec, false /* statesTimeLimit */)
 	next.Available = e.availableTo(plain)
 	if e.quota.Tenant(tenant) != nil {
 		if next.Blocked = e.placer.whyBlocked(plain); next.Blocked.Code != "" {
@@ -85,7 +86,7 @@ func (es *estimator) startOfNewTask(t *Task, position int) StartEstimate {
 	sim, _ := es.simulations(p)
 	task := queuedTask{
 		task:                t,
-		subQueueRequest:     &subQueueRequest{milli: 1000, models: es.cluster.CandidateModels(p.Name, work.Request{GPUs: 1})},
+		subQueueRequest:     &subQueueRequest{milli: 1000, models: es.cluster.CandidateModels(p.Name, t.request())},
 		latestBackfillStart: make([]work.Time, len(sim.groups)),
 	}
 	for i, group := range sim.groups {

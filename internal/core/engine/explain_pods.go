@@ -132,7 +132,7 @@ func (pl *placer) mayHaveLongTermination() bool {
 }
 
 // ExpectedStart is Reservation.ExpectedAt, corrected for the obstacles. Views show this one.
-func (e *Engine) ExpectedStart(r *Reservation) work.Time { return e.placer.expectedStart(r) }
+func (e *Engine) ExpectedStart(r *Reservation) work.Time { return e.estimator.expectedStart(r) }
 
 func (pl *placer) expectedStart(r *Reservation) work.Time {
 	at, until := r.ExpectedAt(pl.now), pl.lastTermination(r.Parts).Until

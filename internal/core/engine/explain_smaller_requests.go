@@ -32,7 +32,14 @@ func (ex *explainer) alternatives(t *Task) Advice {
 			break
 		}
 	}
-	if anyModel := t.Spec.Request; len(anyModel.Models) > 0 {
+	if other := t.Spec.Request; len(other.Models) > 0 && p.HasKindRules() { // Naming no kind would not mean any kind.
+		for _, kind := range ex.cluster.Kinds(p.Name) {
+			other.Models = []string{kind}
+			if !slices.Contains(t.Spec.Request.Models, kind) && offer(remedy.Remedy{Kind: remedy.OtherGPUKind, Name: kind}, p.Name, other) {
+				break
+			}
+		}
+	} else if anyModel := t.Spec.Request; len(anyModel.Models) > 0 {
 		anyModel.Models = nil
 		offer(remedy.Remedy{Kind: remedy.AnyGPUModel}, p.Name, anyModel)
 	}

@@ -60,7 +60,7 @@ func (es *estimator) estimateStarts(poolName string) map[work.TaskID]StartEstima
 	out := make(map[work.TaskID]StartEstimate, len(likely.queue))
 	for i, x := range likely.queue {
 		s := likely.estimateOf(x, atLatest)
-		if r := x.task.Reservation(); r != nil && r.ExpectedAt(es.now) > s.Likely {
+		if r := x.task.Reservation(); r != nil && r.ExpectedAt(es.now) > s.Likely && x.notBefore < never {
 			s.Likely, s.RestsOnLimit = r.At, s.RestsOnLimit || es.awaitsLimit(r)
 		}
 		if s.Late = late.queue[i].start; s.Late != 0 {
@@ -159,6 +159,8 @@ type subQueueRequest struct {
 	milli         int   // its size, in thousandths of a GPU
 	unschedulable bool  // it needs no GPU or is blocked, and gets no estimate
 	blocked       bool  // it could run, but a quota limit or a reserve stops it for now
+
+	hostFreeAt work.Time // see estimator.hostFreeAt; 0 if it was not computed
 }
 
 // simulations prepares two simulations: with median run times, and with p90 run times.
@@ -213,9 +215,9 @@ func (es *estimator) simulations(p *pool) (likely, late *simulation) {
 			}
 		}
 	}
+	es.addQueue(p, likely, late)
 	slices.SortFunc(likely.runningReleases, gpuRelease.compare)
 	slices.SortFunc(late.runningReleases, gpuRelease.compare)
-	es.addQueue(p, likely, late)
 	return likely, late
 }
 
@@ -328,6 +330,9 @@ func (es *estimator) addQueue(p *pool, likely, late *simulation) {
 			feasible := request.milli > 0 && es.cluster.Feasible(p.Name, r, true /* onlyUsable */)
 			request.blocked = feasible && (es.blockedByLatencyReserve(t) || es.placer.whyBlocked(t).Code != "")
 			request.unschedulable = !feasible || request.blocked
+			if !request.unschedulable && len(requests) < maxBoundSearches {
+				request.hostFreeAt = es.addHostRelease(t, likely, late)
+			}
 		}
 		if !es.awaitsOldSlices(t) {
 			requests[subQueue] = request
@@ -346,6 +351,9 @@ func (es *estimator) addQueue(p *pool, likely, late *simulation) {
 		}
 		if r := t.Reservation(); r != nil {
 			x.notBefore = r.ExpectedAt(es.now)
+		}
+		if r := t.Reservation(); r == nil || !r.preempts() {
+			x.notBefore = max(x.notBefore, request.hostFreeAt)
 		}
 		likely.queue = append(likely.queue, x)
 		x.runTime = work.Time(p90)

@@ -220,7 +220,7 @@ func (ex *explainer) unknownStateNote(l *Lease) string {
 // describeStart is a clause that says when a reservation's GPUs will be free. It is empty if that is unknown: the task
 // may still have an estimate, because other GPUs can be free sooner.
 func (ex *explainer) describeStart(r *Reservation) string {
-	switch at := ex.placer.expectedStart(r); {
+	switch at := ex.estimator.expectedStart(r); {
 	case at == 0:
 		return ""
 	case at <= ex.now && ex.placer.oversized(ex.tasks[r.Task]):
@@ -320,7 +320,7 @@ func (ex *explainer) describeBorrowing(t *Task) string {
 	warning := ex.describeBooking(l)
 	const forTenant = "its GPU is borrowed from another tenant's guaranteed quota: it may be preempted when that tenant needs it"
 	const forModels = "if the models lose a GPU"
-	if warning == "" && ex.placer.usesOthersGuarantee(t, 0) {
+	if warning == "" && ex.placer.usesOthersGuarantee(t, l.heldParts(), 0) {
 		warning = forTenant
 	}
 	if warning == "" && ex.pools.exceedsReducedGuarantee(t) {

@@ -67,8 +67,3 @@ func (t *Task) IdleLimit() time.Duration {
 	}
 	return t.poolLimit().MaxIdle
 }
-
-// TimeLimit returns the limits of a tenant's tasks of one class, in a pool that exists.
-func (e *Engine) TimeLimit(pool, tenant string, class work.Class) work.TimeLimit {
-	return e.pools.byName[pool].timeLimit(&work.Spec{Tenant: tenant, Class: class})
-}

@@ -280,7 +280,7 @@ func (pl *placer) loanFor(t *Task, parts []work.Part) Loan {
 	}
 	switch milli := work.TotalMilli(parts); {
 	case milli == 0 || !pl.quota.AnyGuarantee():
-	case pl.usesOthersGuarantee(t, milli):
+	case pl.usesOthersGuarantee(t, parts, milli):
 		return quotaLoan
 	case !t.IsModelWorker() && pl.pools.hasFloor(t.pool) && pl.quota.AnyGuaranteeBut(work.ModelsTenant):
 		return excessLoan
@@ -288,12 +288,43 @@ func (pl *placer) loanFor(t *Task, parts []work.Part) Loan {
 	return ""
 }
 
-// usesOthersGuarantee reports whether, with extraMilli more, a task's tenant is above its own guaranteed quota while the
-// free GPUs of the pool do not cover what other tenants could still claim.
-func (pl *placer) usesOthersGuarantee(t *Task, extraMilli int) bool {
+// usesOthersGuarantee reports whether a task's tenant is above its own guaranteed quota while the free GPUs do not cover
+// what other tenants could still claim, in the pool or on a kind of parts. extraMilli is what the task does not hold yet.
+func (pl *placer) usesOthersGuarantee(t *Task, parts []work.Part, extraMilli int) bool {
 	headroom := pl.quota.Headroom(t.Tenant())
+	if headroom >= extraMilli {
+		return false
+	}
 	capacity, _, _ := pl.cluster.Capacity(t.pool.Name)
-	return headroom < extraMilli && pl.quota.UnusedGuarantees()-max(headroom, 0) > max(capacity-t.pool.shares.HeldMilli()-extraMilli, 0)
+	return pl.quota.UnusedGuarantees()-max(headroom, 0) > max(capacity-t.pool.shares.HeldMilli()-extraMilli, 0) ||
+		pl.shortfallByKind(t, parts) > 0
+}
+
+// shortfallByKind is how much other tenants could claim on a kind of parts beyond its free GPUs, once t has them. The owner
+// of a guarantee preempts on the kind that it names, however many GPUs of other kinds are free.
+func (pl *placer) shortfallByKind(t *Task, parts []work.Part) (milli int) {
+	if !pl.quota.AnyGuarantee() {
+		return 0
+	}
+	except := []string{t.Tenant()}
+	if pl.pools.hasFloor(t.pool) { // The models have their guarantee in the floor, whichever kind that is on.
+		except = append(except, work.ModelsTenant)
+	}
+	taken := map[string]int{} // the free GPUs among parts, by kind
+	for _, g := range slices.Compact(slices.Sorted(slices.Values(gpusOf(parts)))) {
+		kind := pl.cluster.Geometry(g).Model.Key
+		n := taken[kind]
+		if pl.gpuAt(g).IsUnallocated() {
+			n++
+		}
+		taken[kind] = n
+	}
+	for kind, n := range taken { // map order is irrelevant: a maximum
+		if free, isMixed := pl.cluster.FreeGPUsOfKind(t.pool.Name, kind); isMixed {
+			milli = max(milli, pl.quota.UnusedGuaranteesOn(kind, except...)-1000*max(free-n, 0))
+		}
+	}
+	return milli
 }
 
 // checkPinned rejects a task that could run only on the GPUs of pinned models. A cluster may still grow.

@@ -125,6 +125,7 @@ func (hw *hardware) syncVerdict(n int, v Verdict, driver string) {
 		driver = inventory.ByCluster
 	}
 	next := VerdictRecord{Action: v.Action, Reason: v.Reason, By: driver, Remedy: v.Remedy, At: previous.At, ForeignMiB: v.ForeignMiB}
+	next.Excluded = v.Excluded
 	if v.Precaution {
 		next.HostFaults = v.HostFaults
 	}
@@ -320,5 +321,5 @@ func (t *Task) describeFaults() string {
 // HasExternalVerdict reports whether the driver's verdict on a GPU has a cause other than a fault.
 func (e *Engine) HasExternalVerdict(n int) bool {
 	v := e.inventory.Health(n).DriverVerdict
-	return v != nil && (v.By == inventory.ByCluster || v.ForeignMiB > 0)
+	return v != nil && (v.By == inventory.ByCluster || v.ForeignMiB > 0 || v.Excluded)
 }

@@ -65,7 +65,7 @@ func (gu *guarantees) nonPreemptibleUsage() *quota.NonPreemptibleUsage {
 func (gu *guarantees) usageWithout(except *booking.Entry) *quota.NonPreemptibleUsage {
 	usage := gu.quota.NewNonPreemptibleUsage()
 	for _, b := range gu.bookings.All() {
-		if b == except {
+		if b == except || b.All { // No guarantee holds during maintenance, and all do before and after it.
 			continue
 		}
 		for _, part := range gu.wholeParts(gu.bookings.GPUs(b)) {

@@ -50,9 +50,42 @@ func (pl *placer) choose(t *Task, q placement.Query) (parts []work.Part, reason 
 		return found
 	})
 	if parts != nil {
-		return parts, work.Reason{}
+		return pl.offBookings(t, q, parts), work.Reason{}
 	}
 	return nil, reason
+}
+
+// offBookings returns parts, or equal ones that no booking would take from t if those are free.
+func (pl *placer) offBookings(t *Task, q placement.Query, parts []work.Part) []work.Part {
+	if len(pl.bookings.All()) == 0 || t.IsModelWorker() { // find has tried the same for a worker.
+		return parts
+	}
+	isAmongParts := func(g int) bool { return anyGPU(parts, func(own int) bool { return own == g }) }
+	var hidden []int
+	for _, b := range pl.bookings.All() {
+		switch gpus := pl.bookings.GPUs(b); {
+		case b.Tenant == t.Tenant() && b.From <= pl.now && slices.ContainsFunc(gpus, isAmongParts):
+			return parts // Its tenant's own booking would stand empty.
+		case b.Tenant != t.Tenant() && !b.All && pl.latestReleaseTime(t) > b.From:
+			hidden = append(hidden, gpus...)
+		}
+	}
+	if !slices.ContainsFunc(hidden, isAmongParts) {
+		return parts
+	}
+
+	// A GPU that the models or a parked task can take back is no better.
+	hidden = append(hidden, pl.floorGPUs(t.pool)...)
+	for g := range pl.leases.parkedTasksByGPU { // map order is irrelevant: a set
+		hidden = append(hidden, g)
+	}
+	defer pl.hideFromPlacement(hidden)()
+	q.Request.Models = []string{pl.cluster.Geometry(gpusOf(parts)[0]).Model.Key}
+	others, _ := pl.chooseAmongVisible(t, q)
+	if work.TotalMilli(others) != work.TotalMilli(parts) || pl.hostAt(others[0].Host).Pool != t.pool.Name {
+		return parts
+	}
+	return others
 }
 
 // chooseAmongVisible is choose, on the GPUs that are not hidden from placement. A training task cannot use a pool's
@@ -295,7 +328,7 @@ func (pl *placer) latestStart(t *Task, b *booking.Entry) work.Time {
 		return b.From.Add(-distantBooking)
 	case t.nonPreemptible():
 		return pl.lastStartToEndBy(t, b.From)
-	case t.agreedToRequeue():
+	case t.agreedToRequeue(), b.All && t.IsModelWorker(): // The models have no other GPUs, and lose no work.
 		return b.From
 	}
 	runTime := cmp.Or(t.RunTimeLimit(), assumedRunTime)

@@ -145,6 +145,9 @@ func (pe *preemption) assumePendingChanges() (undo func()) {
 			}
 		}
 		for _, b := range pe.placer.bookings.All() {
+			if b.All {
+				continue
+			}
 			// gpusOnly drops the sizes of the slices, which makes the ledger count them as claims: GPUs that the
 			// tenant has a right to, but does not hold.
 			pe.quota.ChargeWithUndo(b.Tenant, gpusOnly(pe.placer.guarantees.wholeParts(pe.placer.bookings.GPUs(b))), sign)

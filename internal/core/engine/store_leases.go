@@ -242,6 +242,19 @@ func (ls *leaseStore) internExit(x work.Exit) *work.Exit {
 func (ls *leaseStore) allocate(l *Lease, member int) {
 	ls.cluster.Take(l.holder(member), l.Parts[member].Part)
 	ls.charge(l, l.Parts[member], 1)
+	if kind := ls.KindOf(l.Parts[member]); kind != "" && l.Epoch >= l.task.Epoch && (member == 0 || l.task.Kind == "") {
+		l.task.Kind = kind
+	}
+}
+
+// KindOf returns the model of the GPUs that a member has, or had before it was parked. It is "" if there are none.
+func (en *env) KindOf(p *Part) string {
+	for _, gpus := range [...][]work.Slice{p.Slices, p.ParkedSlices} {
+		if len(gpus) > 0 {
+			return en.gpuAt(gpus[0].GPU).Model
+		}
+	}
+	return ""
 }
 
 func (ls *leaseStore) deallocate(l *Lease, member int) {

@@ -103,6 +103,8 @@ type leaseState struct {
 	Loan           Loan        `json:"loan,omitempty"` // as of its last start
 	SoleGPUPlusOne int         `json:"only,omitempty"` // 1 + the number of the GPU of its last lease; 0 if that had none or several
 
+	Kind string `json:"kind,omitempty"` // the GPU model of its last lease that had GPUs; empty if that ended before data format 14
+
 	WakeRequested        bool         `json:"awake,omitempty"` // it is parked and has been woken
 	OriginalSlices       []work.Slice `json:"home,omitempty"`  // its old slices, while it wakes on other GPUs
 	PinnedToOriginalGPUs bool         `json:"homed,omitempty"` // it can resume only on its old GPUs

@@ -94,6 +94,7 @@ func onEndSpec(t *Task) *work.Spec {
 		Secrets:      s.Secrets,
 		Trace:        s.Trace,
 		User:         s.User,
+		Groups:       s.Groups,
 		ByOwner:      s.ByOwner,
 		ByAdmin:      s.ByAdmin,
 		ByToken:      s.ByToken,

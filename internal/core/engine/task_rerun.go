@@ -36,6 +36,8 @@ func (ad *admission) rerun(ev Rerun) error {
 			return work.Conflictf("task %d was just rerun or is no longer retained: see gpupool show %d", id, id)
 		}
 	}
+	// The rerun keeps its time limit. If it has none, its user may have asked for the maximum.
+	ad.addDefaults(&ev.Spec, true /* statesTimeLimit */)
 	return ad.submit(&ev.Spec, ev.Replaces)
 }
 

@@ -135,6 +135,9 @@ func (t *Task) deadlineFrom(since work.Time) work.Time {
 func (t *Task) describeLimit() string {
 	limit := work.FormatDuration(t.RunTimeLimit())
 	if t.hasPoolLimit() {
+		if kind := t.poolLimit().Kind; kind != "" {
+			return limit + " (set by pool " + t.pool.Name + " for the kind " + kind + ")"
+		}
 		return limit + " (set by pool " + t.pool.Name + ")"
 	}
 	return limit + " (--max-runtime)"

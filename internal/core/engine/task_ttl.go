@@ -281,7 +281,7 @@ func (tt *ttlPolicy) findBlocked(byTenant map[string][]*Task, report func(t *Tas
 // mayBeBlockedByOthers reports whether a task waits for something that another tenant could be holding.
 func (tt *ttlPolicy) mayBeBlockedByOthers(t *Task) bool {
 	p := t.pool
-	if !tt.othersUse(p, t.Tenant()) {
+	if !tt.othersUse(p, t.Tenant()) || tt.placer.awaitsMaintenance(t) {
 		return false
 	}
 	r := p.requestOf(t)

@@ -185,6 +185,20 @@ func (c *Cluster) FreeGPUs(pool string) (n int) {
 	return n
 }
 
+// FreeGPUsOfKind is FreeGPUs for the models with one key. isMixed says that the pool has GPUs with another key too.
+func (c *Cluster) FreeGPUsOfKind(pool, key string) (n int, isMixed bool) {
+	for _, mi := range c.lookupPool(pool).byModel {
+		switch {
+		case mi == nil || mi.hostCount == 0:
+		case mi.geo.Model.Key == key:
+			n += mi.free
+		default:
+			isMixed = true
+		}
+	}
+	return n, isMixed
+}
+
 // GPUEquivalent converts CPU and memory to thousandths of a GPU, at the pool's ratio of GPUs to each. If hosts differ,
 // it uses the lowest of the pool-wide ratio and the GPU hosts' ratios, so that a task is never charged for more GPUs
 // than it could strand.

@@ -3,6 +3,7 @@ package work
 import (
 	"slices"
 	"strings"
+	"unicode"
 )
 
 // KindsOf returns the GPU models that a request such as "2:A100|4090" names, in a pool that has the models inPool. It is
@@ -29,19 +30,45 @@ func Kinds(names string, inPool []string) (keys []string) {
 	return keys
 }
 
-// isShortFor reports whether a name is made of consecutive whole words of a model's key, whatever their case and separators.
-// So "rtx4090" is short for GeForce-RTX-4090-24GB, but "A10" is not for A100-80GB.
-func isShortFor(name, key string) bool {
-	words := func(s string) []string {
-		return strings.FieldsFunc(strings.ToLower(s), func(r rune) bool { return r == '-' || r == '_' || r == ' ' })
-	}
-	want, all := strings.Join(words(name), ""), words(key)
-	for first := range all {
-		for last := first; last < len(all); last++ {
-			if strings.Join(all[first:last+1], "") == want {
-				return true
-			}
+// IsKind reports whether a kind in a rule stands for a model's key. It may be a family's name or a short name, or several
+// that are separated by "|". Unlike Kinds it does not ask what a pool has, so new hardware cannot change its answer.
+func IsKind(kind, key string) bool {
+	for name := range strings.SplitSeq(kind, "|") {
+		if name != "" && (MatchesModel(name, key) || isShortFor(name, key)) {
+			return true
 		}
 	}
 	return false
 }
+
+// isShortFor reports whether a name is made of consecutive whole words of a model's key, whatever their case and separators.
+// So "rtx4090" is short for GeForce-RTX-4090-24GB, but "A10" is not for A100-80GB. It allocates nothing, because time
+// limits and quotas ask it in every scheduling cycle.
+func isShortFor(name, key string) bool {
+	for start := range len(key) {
+		if (start == 0 || isSeparator(key[start-1])) && !isSeparator(key[start]) && beginsWithWords(key[start:], name) {
+			return true
+		}
+	}
+	return false
+}
+
+// beginsWithWords reports whether name spells the first words of key.
+func beginsWithWords(key, name string) bool {
+	at := 0
+	for i := range len(name) {
+		if isSeparator(name[i]) {
+			continue
+		}
+		for at < len(key) && isSeparator(key[at]) {
+			at++
+		}
+		if at == len(key) || unicode.ToLower(rune(key[at])) != unicode.ToLower(rune(name[i])) {
+			return false
+		}
+		at++
+	}
+	return at > 0 && (at == len(key) || isSeparator(key[at]))
+}
+
+func isSeparator(c byte) bool { return c == '-' || c == '_' || c == ' ' }

@@ -47,6 +47,9 @@ type Pool struct {
 	RequeueByDefault bool    `json:"requeue_by_default,omitempty"` // a task whose user did not say counts as having agreed to be requeued
 	HostShare        float64 `json:"host_share,omitempty"`         // the fraction of a host's CPU and memory that is reserved for GPU tasks
 
+	// DefaultKind is the kind of GPU (see IsKind) that a user's submission or booking gets if it names none.
+	DefaultKind string `json:"default_kind,omitempty"`
+
 	HighPriority HighPriorityRule `json:"high_priority,omitzero"`
 
 	Booking    BookingRules `json:"booking,omitzero"`
@@ -73,17 +76,34 @@ func (p *Pool) HasEphemeralHosts() bool { return p.OnKubernetes }
 // from older journals.
 const PoolRemoved = -1
 
+// HasKindLimits reports whether a time limit of the pool names a kind of GPU.
+func (p *Pool) HasKindLimits() bool {
+	for i := range p.TimeLimits {
+		if p.TimeLimits[i].Kind != "" {
+			return true
+		}
+	}
+	return false
+}
+
+// HasKindRules reports whether any setting of the pool names a kind of GPU.
+func (p *Pool) HasKindRules() bool { return p.DefaultKind != "" || p.HasKindLimits() }
+
 // TimeLimit caps the run time and the idle time of the matching tasks of a pool.
 type TimeLimit struct {
-	Tenants []string      `json:"tenants,omitempty"`  // empty matches all tenants
+	Tenants []string      `json:"tenants,omitempty"`  // names and groups; empty matches all tenants
 	Class   Class         `json:"class,omitempty"`    // empty matches all classes
 	MaxRun  time.Duration `json:"max_run,omitempty"`  // 0 means unlimited
 	MaxIdle time.Duration `json:"max_idle,omitempty"` // 0 means unlimited
+
+	Kind       string        `json:"kind,omitempty"`        // of GPU, as IsKind reads it; empty matches all tasks
+	DefaultRun time.Duration `json:"default_run,omitempty"` // for training that is submitted without a time limit; 0 means MaxRun
 }
 
-// AppliesTo reports whether the limit applies to a task.
-func (limit TimeLimit) AppliesTo(s *Spec) bool {
-	return (len(limit.Tenants) == 0 || slices.Contains(limit.Tenants, s.Tenant)) &&
+// AppliesTo reports whether the limit applies to a task's tenant and class. The caller compares the kind.
+func (limit *TimeLimit) AppliesTo(s *Spec) bool {
+	names := func(name string) bool { return name == s.Tenant || slices.Contains(s.Groups, name) }
+	return (len(limit.Tenants) == 0 || slices.ContainsFunc(limit.Tenants, names)) &&
 		(limit.Class == "" || limit.Class == cmp.Or(s.Class, Training))
 }
 

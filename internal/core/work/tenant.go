@@ -16,10 +16,13 @@ type Tenant struct {
 	// Created tells the tenant from a removed one of the same name. It is 0 for those of data format 13 or earlier.
 	Created Time `json:"created,omitempty"`
 
+	// Groups are the Unix groups of its user that the configuration names, such as "@students", as last looked up.
+	Groups []string `json:"groups,omitempty"`
+
 	// ZeroGuarantee says that an admin set the guarantee of ModelsTenant to 0, which turns the default floor off.
 	ZeroGuarantee bool `json:"zero_guarantee,omitempty"`
 
-	// LimitModels limits GPUs by model; see MatchesModel. Here zero is a limit, which forbids the model.
+	// LimitModels limits GPUs by kind; see IsKind. Here zero is a limit, which forbids the model.
 	LimitModels   map[string]float64 `json:"limit_models,omitempty"`
 	LimitCPUMilli int64              `json:"limit_cpu_milli,omitempty"`
 	LimitMemMiB   int64              `json:"limit_memory_mib,omitempty"`
@@ -40,10 +43,20 @@ type TenantSource string
 // The sources of quotas.
 const (
 	FromConfig   TenantSource = "config"   // its entry in the configuration, which the API cannot change
+	FromGroup    TenantSource = "group"    // the configuration's entry for one of its Groups, which the API cannot change either
 	FromDefaults TenantSource = "defaults" // the defaults, whose changes it follows
 	FromServer   TenantSource = "server"   // an internal tenant created by the server; the defaults do not apply
 	FromAdmin    TenantSource = "admin"    // only of the defaults: they were set through the API, not in the file
 )
+
+// IsInFile reports whether the quotas come from an entry of the configuration file, so that only the file can change them.
+func (s TenantSource) IsInFile() bool { return s == FromConfig || s == FromGroup }
+
+// GroupPrefix marks a name in the configuration as that of a Unix group.
+const GroupPrefix = "@"
+
+// IsGroup reports whether a name in the configuration stands for each member of a Unix group.
+func IsGroup(name string) bool { return strings.HasPrefix(name, GroupPrefix) }
 
 // TenantDefaultsName is the name of the configuration's entry that holds the defaults for new tenants.
 const TenantDefaultsName = "*"

@@ -139,6 +139,8 @@ type Account struct {
 	OccupiedGPUs              int64   // GPUs that have a slice now; only for a whole pool
 	At                        work.Time
 	Days                      []Day // usage up to At, oldest first
+
+	kinds map[string]*Account // a tenant's usage by GPU model; they advance with it, so they have its At
 }
 
 // isEmpty reports whether the account has no history and no allocation.
@@ -153,6 +155,9 @@ func (a *Account) advance(now work.Time) {
 		return
 	}
 	a.At = now
+	for _, kind := range a.kinds { // map order is irrelevant: the accounts are independent
+		kind.advance(now)
+	}
 	if a.StaticBaseline == (Amounts{}) && a.Allocated == (Amounts{}) && a.OccupiedGPUs == 0 {
 		return
 	}
@@ -206,10 +211,12 @@ func (a *Account) reclassify(alloc allocation, oldKind, newKind Utilisation, sin
 	a.adjust(oldKind, allocation{-alloc.StaticBaseline, -alloc.Allocated}, now)
 	a.adjust(newKind, alloc, now)
 	a.forEachDay(since, now, func(d *Day, ms int64) {
-		d.StaticBaseline[oldKind] -= alloc.StaticBaseline * ms
-		d.StaticBaseline[newKind] += alloc.StaticBaseline * ms
-		d.Allocated[oldKind] -= alloc.Allocated * ms
-		d.Allocated[newKind] += alloc.Allocated * ms
+		// An account by GPU model begins at an upgrade, which may be after since.
+		static, allocated := min(alloc.StaticBaseline*ms, d.StaticBaseline[oldKind]), min(alloc.Allocated*ms, d.Allocated[oldKind])
+		d.StaticBaseline[oldKind] -= static
+		d.StaticBaseline[newKind] += static
+		d.Allocated[oldKind] -= allocated
+		d.Allocated[newKind] += allocated
 	})
 }
 
@@ -228,7 +235,7 @@ func (a *Account) forEachDay(since, until work.Time, change func(d *Day, ms int6
 // daysAsOf returns a copy of the days with usage accrued up to now.
 func (a *Account) daysAsOf(now work.Time) []Day {
 	clone := *a
-	clone.Days = slices.Clone(a.Days)
+	clone.Days, clone.kinds = slices.Clone(a.Days), nil
 	clone.advance(now)
 	return clone.Days
 }

@@ -25,6 +25,9 @@ func (lg *Ledger) Check() error {
 				return fmt.Errorf("pool %s: tenant %s holds %v and static would hold %v; a recount gives %v and %v",
 					name, tenant, got.Allocated, got.StaticBaseline, want.Allocated, want.StaticBaseline)
 			}
+			if err := p.tenant(tenant).checkKinds(wantPool.tenant(tenant), lg.e.Now()); err != nil {
+				return fmt.Errorf("pool %s: tenant %s: %w", name, tenant, err)
+			}
 		}
 		if got, want := &p.Total, &wantPool.Total; got.StaticBaseline != want.StaticBaseline ||
 			got.Allocated != want.Allocated ||

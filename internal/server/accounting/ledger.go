@@ -26,6 +26,8 @@ type Ledger struct {
 	tasks       map[work.TaskID]*entry // tasks that hold resources
 	scratchGPUs []int                  // reused by updateAllocation
 
+	scratchKinds []kindShare // likewise
+
 	movedSinceCheck bool // a task has been parked, woken or resized since TakeStaticFallbacks last ran
 }
 
@@ -37,6 +39,7 @@ type entry struct {
 	since       work.Time      // when the allocation or the utilisation last changed
 	earlier     period         // before since, with the same allocation; zero if there is none
 	gpus        []int          // the GPU of each of its slices
+	kinds       []kindShare    // its allocation by GPU model
 	borrowed    map[string]int // milli-GPUs borrowed, by lending pool
 	reclaimedAt work.Time      // when the lender began to reclaim them
 	shadow      shadowUsage    // its share of the pool's shadow estimate; see syncPools
@@ -155,9 +158,7 @@ func (lg *Ledger) syncTask(t *engine.Task, f engine.Fact) {
 // removeFromPool removes a task's allocation from the pool that it was charged to.
 func (lg *Ledger) removeFromPool(t *engine.Task, ent *entry) {
 	p, now := lg.pools[ent.pool], lg.e.Now()
-	p.updateAccounts(t.Tenant(), now, func(a *Account) {
-		a.adjust(ent.utilisation, allocation{-ent.StaticBaseline, -ent.Allocated}, now)
-	})
+	p.updateShares(t.Tenant(), ent, now, func(a *Account, share allocation) { a.adjust(ent.utilisation, share.negated(), now) })
 	p.updateOccupancy(ent.gpus, nil)
 	for lender, milli := range ent.borrowed { // map order is irrelevant: the lenders are independent
 		lg.loanBalance(lender, ent.pool).Milli -= milli
@@ -175,17 +176,17 @@ func (lg *Ledger) removeFromPool(t *engine.Task, ent *entry) {
 func (lg *Ledger) updateAllocation(t *engine.Task, p *pool, ent *entry, f engine.Fact) {
 	var alloc allocation
 	var borrowed map[string]int
-	lg.scratchGPUs = lg.scratchGPUs[:0]
+	lg.scratchGPUs, lg.scratchKinds = lg.scratchGPUs[:0], lg.scratchKinds[:0]
 	for l := range t.Leases() {
 		for _, part := range l.Parts {
 			host := lg.e.Hosts()[part.Host]
 			if part.Phase == engine.PhaseFreed || !host.Up {
 				continue
 			}
-			alloc.StaticBaseline += staticMilli(t)
-			alloc.Allocated += int64(part.Milli())
 			// An empty GPU that a parked task keeps from a waiting job saves nothing.
-			alloc.Allocated += 1000 * int64(len(l.Claim.EmptyGPUs))
+			share := allocation{staticMilli(t), int64(part.Milli()) + 1000*int64(len(l.Claim.EmptyGPUs))}
+			alloc = alloc.plus(share)
+			lg.scratchKinds = addShare(lg.scratchKinds, lg.e.KindOf(part), share)
 			lg.scratchGPUs = append(lg.scratchGPUs, l.Claim.EmptyGPUs...)
 			for _, s := range part.Slices {
 				lg.scratchGPUs = append(lg.scratchGPUs, s.GPU)
@@ -202,7 +203,7 @@ func (lg *Ledger) updateAllocation(t *engine.Task, p *pool, ent *entry, f engine
 	if len(borrowed)+len(ent.borrowed) > 0 {
 		lg.updateLoanBalances(t, ent, borrowed, f)
 	}
-	if alloc == ent.allocation && slices.Equal(lg.scratchGPUs, ent.gpus) {
+	if alloc == ent.allocation && slices.Equal(lg.scratchGPUs, ent.gpus) && slices.Equal(lg.scratchKinds, ent.kinds) {
 		return
 	}
 
@@ -210,11 +211,11 @@ func (lg *Ledger) updateAllocation(t *engine.Task, p *pool, ent *entry, f engine
 		ent.utilisation = utilisationOf(t)
 	}
 	now := lg.e.Now()
-	delta := allocation{alloc.StaticBaseline - ent.StaticBaseline, alloc.Allocated - ent.Allocated}
-	p.updateAccounts(t.Tenant(), now, func(a *Account) { a.adjust(ent.utilisation, delta, now) })
+	p.updateShares(t.Tenant(), ent, now, func(a *Account, share allocation) { a.adjust(ent.utilisation, share.negated(), now) })
+	ent.allocation, ent.kinds = alloc, append(ent.kinds[:0], lg.scratchKinds...)
+	p.updateShares(t.Tenant(), ent, now, func(a *Account, share allocation) { a.adjust(ent.utilisation, share, now) })
 	p.updateOccupancy(ent.gpus, lg.scratchGPUs)
 	p.ExceededStatic = p.ExceededStatic || alloc.Allocated > alloc.StaticBaseline
-	ent.allocation = alloc
 	ent.gpus = append(ent.gpus[:0], lg.scratchGPUs...)
 	ent.since, ent.earlier = now, period{}
 }
@@ -249,7 +250,7 @@ func (lg *Ledger) updateUtilisation(t *engine.Task, p *pool, ent *entry, f engin
 	if classified, ok := f.(engine.UtilisationClassified); ok && utilisation == Idle {
 		since = min(max(classified.Utilisation.Since, ent.since), now)
 	}
-	p.updateAccounts(t.Tenant(), now, func(a *Account) { a.reclassify(ent.allocation, ent.utilisation, utilisation, since, now) })
+	p.updateShares(t.Tenant(), ent, now, func(a *Account, share allocation) { a.reclassify(share, ent.utilisation, utilisation, since, now) })
 	ent.earlier = period{ent.utilisation, ent.since}
 	ent.utilisation = utilisation
 	ent.since = since
@@ -278,8 +279,13 @@ func (lg *Ledger) countEvent(t *engine.Task, f engine.Fact) {
 	case engine.StateChanged:
 		c = countState(f)
 	}
-	if c != (Counts{}) {
-		lg.pools[t.Spec.Pool].updateAccounts(t.Tenant(), now, func(a *Account) { a.today(now).add(c) })
+	if c == (Counts{}) {
+		return
+	}
+	p := lg.pools[t.Spec.Pool]
+	p.updateAccounts(t.Tenant(), now, func(a *Account) { a.today(now).add(c) })
+	if t.Kind != "" {
+		p.tenant(t.Tenant()).kind(t.Kind).today(now).add(c)
 	}
 }
 
@@ -391,6 +397,7 @@ type PoolUsage struct {
 type TenantUsage struct {
 	Tenant string
 	Days   []Day
+	Kinds  map[string][]Day // by GPU model, or UnknownKind; their GPU time adds up to that of Days
 }
 
 // Days returns a copy of the usage from day from to day to, inclusive, as of the engine's last Step. Pools are in
@@ -409,7 +416,7 @@ func (lg *Ledger) Days(from, to int) (out []PoolUsage) {
 		}
 		for _, name := range slices.Sorted(maps.Keys(p.Tenants)) {
 			if days := daysInRange(p.Tenants[name]); len(days) > 0 {
-				usage.Tenants = append(usage.Tenants, TenantUsage{name, days})
+				usage.Tenants = append(usage.Tenants, TenantUsage{name, days, p.Tenants[name].daysByKind(days, daysInRange)})
 			}
 		}
 		out = append(out, usage)

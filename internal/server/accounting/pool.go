@@ -47,6 +47,13 @@ func (p *pool) archiveTenant(name string, now work.Time) {
 	a.advance(now)
 	archive := p.tenant(name + " (removed)")
 	archive.advance(now)
+	a.moveDaysTo(archive)
+	for model, kind := range a.kinds { // map order is irrelevant: the accounts are independent
+		kind.moveDaysTo(archive.kind(model))
+	}
+}
+
+func (a *Account) moveDaysTo(archive *Account) {
 	for _, d := range a.Days {
 		archive.ensureDay(d.Day).Add(d)
 	}
@@ -63,6 +70,7 @@ func (p *pool) updateAccounts(tenant string, now work.Time, update func(*Account
 		p.Total.prune(DayOf(now) - RetentionDays)
 		for name, a := range p.Tenants { // map order is irrelevant: the accounts are independent
 			a.prune(DayOf(now) - RetentionDays)
+			a.pruneKinds(DayOf(now) - RetentionDays)
 			if a.isEmpty() {
 				delete(p.Tenants, name)
 			}
@@ -106,6 +114,8 @@ type tenantState struct {
 	Tenant string    `json:"tenant"`
 	At     work.Time `json:"at"`
 	Days   []Day     `json:"days,omitempty"`
+
+	Kinds map[string][]Day `json:"kinds,omitempty"` // by GPU model; absent in data format 13 and older
 }
 
 // state returns a deep copy of the persistent state.
@@ -129,7 +139,7 @@ func (p *pool) state() poolState {
 	}
 	for _, name := range slices.Sorted(maps.Keys(p.Tenants)) {
 		if a := p.Tenants[name]; !a.isEmpty() {
-			s.Tenants = append(s.Tenants, tenantState{name, a.At, slices.Clone(a.Days)})
+			s.Tenants = append(s.Tenants, tenantState{name, a.At, slices.Clone(a.Days), a.kindsState()})
 		}
 	}
 	for _, name := range slices.Sorted(maps.Keys(p.loanBalances)) {
@@ -163,6 +173,7 @@ func (p *pool) restore(s poolState) {
 		a := p.tenant(x.Tenant)
 		a.At = x.At
 		a.Days = x.Days
+		a.restoreKinds(x.Kinds)
 	}
 	for _, d := range s.Loans {
 		p.loanBalances[d.Borrower] = d

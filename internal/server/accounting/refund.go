@@ -21,10 +21,10 @@ func (lg *Ledger) refund(tenant string, ent *entry, ended work.Time) {
 		wholeGPUs = n
 	}
 	takeBack := func(k Utilisation, from, to work.Time) {
-		p.updateAccounts(tenant, now, func(a *Account) {
+		p.updateShares(tenant, ent, now, func(a *Account, share allocation) {
 			a.forEachDay(max(from, ended), to, func(d *Day, ms int64) {
-				d.StaticBaseline[k] -= ent.StaticBaseline * ms
-				d.Allocated[k] -= ent.Allocated * ms
+				d.StaticBaseline[k] -= min(share.StaticBaseline*ms, d.StaticBaseline[k]) // See Account.reclassify.
+				d.Allocated[k] -= min(share.Allocated*ms, d.Allocated[k])
 				if a == &p.Total {
 					d.OccupiedGPUMicros -= 1000 * wholeGPUs * ms
 				}

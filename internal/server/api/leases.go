@@ -55,7 +55,7 @@ func (s *leaseAPI) createLease(ctx context.Context, in *struct {
 	}
 	spec.Trace = in.trace()
 	s.resolveKinds(&spec, in.Body.GPUs)
-	out, err := s.submitSpec(ctx, spec, in.Key, nil)
+	out, err := s.submitSpec(ctx, engine.SubmitWithDefaults{Spec: spec}, in.Key, nil)
 	return created(out.Lease, "/v1/leases/", out.Lease.ID), err
 }
 

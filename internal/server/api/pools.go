@@ -90,6 +90,7 @@ func (s *poolAPI) listGPUs(ctx context.Context, in *struct {
 }
 
 func (s *poolAPI) listPools(ctx context.Context, in *PageQuery) (*response[apitype.Page[apitype.Pool]], error) {
+	s.RefreshGroups(ctx, callerFrom(ctx).Tenant)
 	return pageByIndex(s.Loop.Pools(scopeOf(ctx)), *in), nil
 }
 

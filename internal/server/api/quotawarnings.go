@@ -23,7 +23,7 @@ func QuotaWarnings(l *loop.Loop, tenants []work.Tenant) (out []string) {
 	onKubernetes := l.OnKubernetes()
 	for _, t := range tenants {
 		for _, name := range slices.Sorted(maps.Keys(t.LimitModels)) {
-			if name != work.AnyModel && !slices.ContainsFunc(models, func(key string) bool { return work.MatchesModel(name, key) }) {
+			if name != work.AnyModel && !slices.ContainsFunc(models, func(key string) bool { return work.IsKind(name, key) }) {
 				out = append(out, fmt.Sprintf("tenant %s has a limit on GPU model %q, which no host has; known models: %s",
 					t.Name, name, abbreviate(models)))
 			}
@@ -33,7 +33,7 @@ func QuotaWarnings(l *loop.Loop, tenants []work.Tenant) (out []string) {
 				t.Name, abbreviate(t.Namespaces), work.NamesakeTenant))
 		}
 		isNew := t.Name != work.TenantDefaultsName && work.TenantNamed(t.Name) != work.NamesakeTenant && !slices.Contains(known, t.Name)
-		if isNew && !onKubernetes && !people.Exists(t.Name) {
+		if isNew && !work.IsGroup(t.Name) && !onKubernetes && !people.Exists(t.Name) {
 			out = append(out, fmt.Sprintf("this machine has no user or group named %s, so only tokens can use that tenant; known tenants: %s; local users: %s",
 				t.Name, abbreviate(known), abbreviate(people.Logins())))
 		}

@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"maps"
 	"math"
@@ -19,7 +20,7 @@ func (s *poolAPI) reportRoutes(g group) {
 		id:          "report",
 		route:       "GET /v1/report",
 		summary:     "Report allocated GPU time, compared with static allocation for the same tasks",
-		description: "Grouped by pool, tenant or day (UTC). A tenant sees only its own tasks. The last 25 months are retained.",
+		description: "Grouped by pool, tenant, day (UTC), or tenant and kind of GPU. A tenant sees only its own tasks. The last 25 months are retained.",
 	}, s.report)
 }
 
@@ -27,7 +28,7 @@ func (s *poolAPI) reportRoutes(g group) {
 type ReportQuery struct {
 	From string `query:"from" format:"day" maxLength:"10" example:"2026-11-01" doc:"First day (UTC); default: the earliest with data"`
 	To   string `query:"to" format:"day" maxLength:"10" example:"2026-11-30" doc:"Last day, inclusive; default: today"`
-	By   string `query:"by" enum:"pool,tenant,day" default:"pool" doc:"How rows are grouped"`
+	By   string `query:"by" enum:"pool,tenant,day,kind" default:"pool" doc:"How rows are grouped"`
 }
 
 // dayOr parses a date into days since 1970-01-01, or returns fallback if text is empty. Schema validation has already
@@ -150,7 +151,11 @@ func (r reportBuilder) report(by string) apitype.Report {
 			out.Rows = append(out.Rows, poolRow)
 		}
 	case "tenant":
-		out.Rows = r.byTenant(out.Rows)
+		out.Rows = r.byTenant(out.Rows, func(t accounting.TenantUsage) map[string][]accounting.Day {
+			return map[string][]accounting.Day{"": t.Days}
+		})
+	case "kind":
+		out.Rows = r.byTenant(out.Rows, func(t accounting.TenantUsage) map[string][]accounting.Day { return t.Kinds })
 	case "day":
 		if until > since {
 			out.Rows = r.byDay(out.Rows, accounting.DayOf(since), accounting.DayOf(until-1))
@@ -159,20 +164,25 @@ func (r reportBuilder) report(by string) apitype.Report {
 	return out
 }
 
-func (r reportBuilder) byTenant(rows []apitype.ReportRow) []apitype.ReportRow {
-	daysByTenant := map[string][][]accounting.Day{}
+// byTenant appends a row for each tenant and each kind into which kindsOf divides its usage.
+func (r reportBuilder) byTenant(rows []apitype.ReportRow, kindsOf func(accounting.TenantUsage) map[string][]accounting.Day) []apitype.ReportRow {
+	type key struct{ tenant, kind string }
+	days := map[key][][]accounting.Day{}
 	poolsByTenant := map[string][]accounting.PoolUsage{}
 	for _, p := range r.pools {
 		for _, t := range p.Tenants {
-			daysByTenant[t.Tenant] = append(daysByTenant[t.Tenant], t.Days)
 			poolsByTenant[t.Tenant] = append(poolsByTenant[t.Tenant], p)
+			for kind, ofKind := range kindsOf(t) { // map order is irrelevant: the keys are sorted below
+				days[key{t.Tenant, kind}] = append(days[key{t.Tenant, kind}], ofKind)
+			}
 		}
 	}
-	for _, name := range slices.Sorted(maps.Keys(daysByTenant)) {
-		start, end := r.recordedPeriod(r.from, r.to, poolsByTenant[name]...)
-		tenantRow := newReportRow(accounting.Sum(daysByTenant[name]...), end.Sub(start), false /* wholePools */)
-		tenantRow.Tenant = name
-		rows = append(rows, tenantRow)
+	byName := func(a, b key) int { return cmp.Or(cmp.Compare(a.tenant, b.tenant), cmp.Compare(a.kind, b.kind)) }
+	for _, k := range slices.SortedFunc(maps.Keys(days), byName) {
+		start, end := r.recordedPeriod(r.from, r.to, poolsByTenant[k.tenant]...)
+		row := newReportRow(accounting.Sum(days[k]...), end.Sub(start), false /* wholePools */)
+		row.Tenant, row.Kind = k.tenant, k.kind
+		rows = append(rows, row)
 	}
 	return rows
 }

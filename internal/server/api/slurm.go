@@ -3,14 +3,30 @@ package api
 import (
 	"context"
 	"slices"
+	"sync"
 
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/slurm/gputype"
 )
 
 // slurmSite describes the cluster for the Slurm-compatible commands: its aliases, node types and pools, with the
 // default pool first.
 func (s *poolAPI) slurmSite(context.Context, *struct{}) (*response[apitype.SlurmSite], error) {
+	return respond(s.site(), nil)
+}
+
+// partitionNamer returns a function that adds a task's Slurm partition, if that is not simply its pool.
+func (s *server) partitionNamer() func(*apitype.Task) {
+	partitions := sync.OnceValue(func() gputype.Partitions { return gputype.PartitionsOf(s.site()) })
+	return func(t *apitype.Task) {
+		if len(t.Kinds) > 0 && len(s.Slurm.Partitions) > 0 {
+			t.Partition = partitions().Covering(t.Pool, t.Kinds)
+		}
+	}
+}
+
+func (s *server) site() apitype.SlurmSite {
 	out := s.Slurm
 	out.Pools = []string{}
 	out.SharedHome = s.SharedHome
@@ -23,5 +39,5 @@ func (s *poolAPI) slurmSite(context.Context, *struct{}) (*response[apitype.Slurm
 		}
 	}
 	out.Nodes = s.Loop.NodeTypes()
-	return respond(out, nil)
+	return out
 }

@@ -8,6 +8,7 @@ import (
 	"sync"
 
 	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/core/engine"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/server/loop/query"
 	"github.com/gpupool/gpupool/internal/server/serving"
@@ -66,7 +67,7 @@ func (s *taskAPI) submitTask(ctx context.Context, in *struct {
 	spec.Trace = in.trace()
 	s.resolveKinds(&spec, in.Body.GPUs)
 	s.addHostDefaults(&spec.Request)
-	out, err := s.submitSpec(ctx, spec, in.Key, in.Body.Shell)
+	out, err := s.submitSpec(ctx, engine.SubmitWithDefaults{Spec: spec, StatesTimeLimit: in.Body.MaxRuntime != ""}, in.Key, in.Body.Shell)
 	out.Task.Notice = joinNotes(out.Task.Notice, s.namesakeNotice(callerFrom(ctx)))
 	return created(out.Task, "/v1/tasks/", out.Task.ID), err
 }
@@ -81,9 +82,10 @@ func (s *taskAPI) listTasks(ctx context.Context, in *struct {
 		in.Since = c.ToEngine(work.TimeOf(in.Since)).Std()
 	}
 	tasks := s.Loop.Tasks(s.queueScope(ctx), in.TaskFilter, in.first(), in.Limit)
-	nameWorker := s.workerNamer()
+	nameWorker, namePartition := s.workerNamer(), s.partitionNamer()
 	for i := range tasks {
 		nameWorker(&tasks[i])
+		namePartition(&tasks[i])
 		in.shorten(&tasks[i])
 	}
 	page := pageOf(tasks, in.Limit, func(t apitype.Task) string { return strconv.FormatUint(t.ID, 10) })
@@ -94,6 +96,7 @@ func (s *taskAPI) listTasks(ctx context.Context, in *struct {
 func (s *taskAPI) showTask(ctx context.Context, id work.TaskID) (*response[apitype.Task], error) {
 	out, err := s.Loop.Task(s.queueScope(ctx), id)
 	s.workerNamer()(&out)
+	s.partitionNamer()(&out)
 	return respond(out, err)
 }
 
@@ -115,6 +118,7 @@ func (s *taskAPI) getTask(ctx context.Context, in *struct {
 func (s *taskAPI) explainTask(ctx context.Context, in *IDPath) (*response[apitype.Explanation], error) {
 	out, err := s.Loop.Explain(s.queueScope(ctx), in.ID)
 	s.workerNamer()(&out.Task)
+	s.partitionNamer()(&out.Task)
 	out.Actions = slices.DeleteFunc(out.Actions, func(name string) bool { return name == "rerun" && !s.mayRerun(ctx, in.ID) })
 	return respond(out, err)
 }

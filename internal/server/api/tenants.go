@@ -45,6 +45,7 @@ type NamePath struct {
 }
 
 func (s *tenantAPI) listTenants(ctx context.Context, in *NamesQuery) (*response[apitype.Page[apitype.Tenant]], error) {
+	s.RefreshGroups(ctx, callerFrom(ctx).Tenant)
 	items := s.Loop.Tenants(scopeOf(ctx), in.After)
 	s.addProblems(ctx, items)
 	return pageOf(items, in.Limit, func(t apitype.Tenant) string { return t.Name }), nil
@@ -61,6 +62,7 @@ func (s *tenantAPI) getTenant(ctx context.Context, in *NamePath) (*response[apit
 	if err := callerFrom(ctx).checkOwns(in.Name); err != nil {
 		return nil, err
 	}
+	s.RefreshGroups(ctx, in.Name)
 	items := s.Loop.Tenants(query.Scope{Tenant: in.Name}, "")
 	s.addProblems(ctx, items)
 	if len(items) == 0 {
@@ -73,6 +75,7 @@ func (s *tenantAPI) putTenant(ctx context.Context, in *struct {
 	Name string `path:"name" maxLength:"128" pattern:"^([A-Za-z0-9][A-Za-z0-9._-]*|[*])$" patternDescription:"letters, digits and . _ -, beginning with a letter or digit; or * for the defaults"`
 	Body apitype.TenantSpec
 }) (*response[apitype.Tenant], error) {
+	s.RefreshGroups(ctx, in.Name) // Its user may have left the group that gave it its quota.
 	s.tenantMu.Lock()
 	defer s.tenantMu.Unlock()
 	if in.Body.Default {

@@ -92,7 +92,7 @@ func (s Server) checkCORS() error {
 }
 
 // poolChecker returns the check of each pool in turn. known has the names of all pools of the file.
-func poolChecker(known map[string]bool) func(string, *Pool) error {
+func (c Config) poolChecker(known map[string]bool) func(string, *Pool) error {
 	seen := map[string]bool{}
 	return func(key string, p *Pool) error {
 		p.Mode = cmp.Or(p.Mode, string(work.Dynamic))
@@ -113,7 +113,7 @@ func poolChecker(known map[string]bool) func(string, *Pool) error {
 				return err
 			}
 		}
-		return cmp.Or(walk(p, key+".", checkTags), p.checkLending(key+".borrow_from", known))
+		return cmp.Or(walk(p, key+".", checkTags), c.checkRules(key, p), p.checkLending(key+".borrow_from", known))
 	}
 }
 

@@ -79,12 +79,12 @@ func (c *Config) decodeEntries(root *input.Node) {
 	for _, item := range lookup(root, "pools").Items {
 		pools[nameOf(item)] = true
 	}
-	c.Pools = validEntries(c, root, "pools", poolChecker(pools))
+	c.Pools = validEntries(c, root, "pools", c.poolChecker(pools))
 	if len(pools) == 0 {
 		pools[DefaultPool] = true
 	}
 	c.Models = validEntries(c, root, "models", modelChecker())
-	c.Tenants = validEntries(c, root, "tenants", tenantChecker())
+	c.Tenants = validEntries(c, root, "tenants", c.tenantChecker())
 	c.Kubernetes.Neighbours = validEntries(c, root, "kubernetes.neighbours", neighbourChecker())
 	checkAlias := func(key string, alias *apitype.SlurmAlias) error { return checkSlurmAlias(key+".", *alias, pools) }
 	c.Slurm.Partitions = validEntries(c, root, "slurm.partitions", checkAlias)

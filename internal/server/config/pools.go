@@ -26,6 +26,7 @@ func (c Config) workPool(p Pool) work.Pool {
 	out := work.Pool{
 		Name:                   p.Name,
 		Hosts:                  p.Hosts,
+		DefaultKind:            p.DefaultKind,
 		Mode:                   work.PoolMode(p.Mode),
 		TTL:                    time.Duration(q.TTL),
 		PriorityWeight:         &weight,
@@ -55,10 +56,12 @@ func (c Config) workPool(p Pool) work.Pool {
 	}
 	for _, x := range p.TimeLimits {
 		out.TimeLimits = append(out.TimeLimits, work.TimeLimit{
-			Tenants: x.Tenants,
-			Class:   work.Class(x.Class),
-			MaxRun:  time.Duration(x.MaxRun),
-			MaxIdle: time.Duration(x.MaxIdle),
+			Tenants:    x.Tenants,
+			Class:      work.Class(x.Class),
+			MaxRun:     time.Duration(x.MaxRun),
+			MaxIdle:    time.Duration(x.MaxIdle),
+			Kind:       x.Kind,
+			DefaultRun: time.Duration(x.DefaultRun),
 		})
 	}
 	// On Kubernetes, the pool uses the cluster's own GPU partitions. Its queue limits are off (0), because a pod would

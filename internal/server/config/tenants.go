@@ -12,10 +12,10 @@ import (
 
 // Tenant is a tenant's quotas. A limit of 0 means none.
 type Tenant struct {
-	Name        string             `yaml:"name" doc:"Name, or * for the defaults of new tenants."`
+	Name        string             `yaml:"name" doc:"Name, @GROUP for each member of a Unix group, or * for the defaults of new tenants."`
 	Guarantee   *float64           `yaml:"guarantee_gpus,omitempty" range:"0..1000000" doc:"Guaranteed quota: lent to others while unused, and reclaimed by preemption."`
 	LimitGPUs   float64            `yaml:"limit_gpus,omitempty" range:"0..1000000" doc:"Quota limit: most GPUs held at once. 0: no limit."`
-	LimitModels map[string]float64 `yaml:"limit_models,omitempty" doc:"Quota limits by GPU model or family, such as {H100: 2}. Here 0 forbids the model, and * stands for all models."`
+	LimitModels map[string]float64 `yaml:"limit_models,omitempty" doc:"Quota limits by kind of GPU, such as {H100: 2}. Here 0 forbids the model, and * stands for all models."`
 	LimitCPUs   float64            `yaml:"limit_cpus,omitempty" range:"0..100000000" doc:"Most CPUs that its tasks request at once."`
 	LimitMemory Size               `yaml:"limit_memory,omitempty" doc:"Most host memory that its tasks request at once."`
 	Weight      float64            `yaml:"weight,omitempty" range:"0..1000000" doc:"Fair-share weight. Default: 1."`
@@ -35,6 +35,8 @@ const exampleTenant = `# tenants:
 #     max_running: 50
 #     max_waiting: 1000
 #     namespaces: [vision-dev]  # on Kubernetes
+#   - name: "@students"         # each member of this Unix group, as a tenant of their own
+#     limit_gpus: 4
 #   - name: "*"                 # the defaults for new tenants
 #     limit_gpus: 2
 `
@@ -78,7 +80,7 @@ func checkNamespaces(key string, names []string) error {
 }
 
 // tenantChecker returns the check of each tenant in turn.
-func tenantChecker() func(string, *Tenant) error {
+func (c Config) tenantChecker() func(string, *Tenant) error {
 	names := map[string]bool{}
 	tenantByNamespace := map[string]string{}
 	return func(key string, t *Tenant) error {
@@ -86,9 +88,14 @@ func tenantChecker() func(string, *Tenant) error {
 		if err := cmp.Or(walk(t, keyPrefix, checkTags), checkNamespaces(keyPrefix+"namespaces", t.Namespaces)); err != nil {
 			return err
 		}
+		if err := c.checkGroup(keyPrefix+"name", t.Name); err != nil {
+			return err
+		}
 		switch {
-		case !tenantName().MatchString(t.Name):
+		case !tenantName().MatchString(t.Name) && !work.IsGroup(t.Name):
 			return keyErrorf(keyPrefix+"name", `expected letters, digits and . _ -, or "*" for the defaults, got %q`, t.Name)
+		case work.IsGroup(t.Name) && len(t.Namespaces) > 0:
+			return keyErrorf(keyPrefix+"namespaces", "a group cannot have namespaces: give them to a named tenant")
 		case names[t.Name]:
 			return keyErrorf(keyPrefix+"name", "tenant %s is named twice", t.Name)
 		case t.LimitGPUs > 0 && t.guarantee() > t.LimitGPUs:

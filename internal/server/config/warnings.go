@@ -29,6 +29,8 @@ func (c Config) tenantPatterns() (warnings []string) {
 		for _, name := range names {
 			if strings.ContainsAny(name, "*?[") {
 				warnings = append(warnings, fmt.Sprintf("%s has %q, which matches no tenant: patterns are not supported, so list each name", key, name))
+			} else if work.IsGroup(name) {
+				warnings = append(warnings, fmt.Sprintf("%s has %q, which matches no tenant: only time_limits and tenants take groups, so list each name", key, name))
 			}
 		}
 	}
@@ -37,7 +39,7 @@ func (c Config) tenantPatterns() (warnings []string) {
 	check("elastic.exempt", c.Elastic.Exempt)
 	for _, p := range c.Pools {
 		for _, limit := range p.TimeLimits {
-			check("a time limit of pool "+p.Name, limit.Tenants)
+			check("a time limit of pool "+p.Name, slices.DeleteFunc(slices.Clone(limit.Tenants), work.IsGroup))
 		}
 	}
 	for _, m := range c.Models {

@@ -181,6 +181,7 @@ func Inventory(site string, inv driver.Inventory) engine.Inventory {
 
 			ForeignMiB: v.ForeignMiB,
 			External:   v.External,
+			Excluded:   v.Excluded,
 			HostFaults: v.HostFaults,
 			Precaution: v.Precaution,
 		})

@@ -43,7 +43,7 @@ type GPUView struct {
 	Milli                  int         // allocated thousandths of the GPU
 	OperatorVerdict        gpu.Verdict // an operator's cordon or drain; set only while the GPU is out of service
 	DriverVerdict          gpu.Verdict // the driver's counterpart of OperatorVerdict
-	ExternalVerdict        bool        // DriverVerdict is no fault: the node is cordoned, or others use the GPU
+	ExternalVerdict        bool        // DriverVerdict is no fault: the node is cordoned, the GPU is excluded, or others use it
 	Reclaimable            bool        // models use it above their floor
 	FirstSlice, SliceCount int         // the range of View.Slices that holds its slices
 }

@@ -30,7 +30,10 @@ func (m *Metrics) Commit(c loop.Commit) {
 		m.vecs.snapshotFailures.Inc()
 	}
 	for _, r := range c.Refused {
-		if submit, ok := r.Event.(engine.Submit); ok {
+		switch submit := r.Event.(type) {
+		case engine.Submit:
+			m.countRejection(submit.Spec.Pool, r.Err)
+		case engine.SubmitWithDefaults:
 			m.countRejection(submit.Spec.Pool, r.Err)
 		}
 	}

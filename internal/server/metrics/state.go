@@ -30,7 +30,7 @@ func (m *Metrics) newState() stateDescs {
 			"suspect (a slice creation failed recently), cordoned, draining, drained, broken or unreachable.",
 			"pool", "model", "state"),
 		verdicts: m.desc(gauge, "gpupool_gpu_verdicts",
-			"GPUs marked cordoned, drained or broken, by an operator, by the driver after a fault, or for an external cause: a cordoned node, or another pod or program. A GPU may be marked twice.",
+			"GPUs marked cordoned, drained or broken, by an operator, by the driver after a fault, or for an external cause: a cordoned node, nvidia.exclude, or another pod or program. A GPU may be marked twice.",
 			"pool", "model", "by", "verdict"),
 		heldGPUs: m.desc(gauge, "gpupool_held_gpus", "Allocated GPUs; slices count as fractions.", "pool", "model"),
 		slicesHeld: m.desc(gauge, "gpupool_slices_held", "Allocated slices by profile: a MIG profile, whole or share.",

@@ -123,6 +123,8 @@ type Verdict struct {
 	ForeignMiB int64
 	// External says that the GPU is not faulty: its node is cordoned or tainted, or an unmanaged pod uses it.
 	External bool
+	// Excluded says that the only reason for a cordon is that an admin has excluded the GPU in the configuration.
+	Excluded bool
 
 	// HostFaults identifies the faults that put all GPUs of the host in doubt. Each occurrence is one word.
 	HostFaults string

@@ -22,7 +22,7 @@ const allocationOptions = `J,job-name= p,partition= q,qos= nice=? t,time= b,begi
 	gpu-freq= cpu-freq= gres-flags= threads-per-core= cores-per-socket= sockets-per-node= ntasks-per-core=
 	ntasks-per-socket= B,extra-node-info= S,core-spec= thread-spec= contiguous spread-job switches= use-min-nodes network=
 	k,no-kill=? acctg-freq= profile= power= propagate=? mcs-label= cluster-constraint= delay-boot= reboot v,verbose
-	gpus-per-socket= container= uid= gid= bb= bbf= test-only`
+	gpus-per-socket= container= uid= gid= bb= bbf= test-only tres-per-task= tres-bind= oom-kill-step=? segment= stepmgr`
 
 const sbatchOptions = allocationOptions + ` a,array= wrap= parsable W,wait requeue no-requeue kill-on-invalid-dep=
 	wait-all-nodes= ignore-pbs get-user-env=? batch= export-file=`
@@ -44,7 +44,7 @@ func noEffectReason(name string) string {
 		return "a job uses its tenant's bookings without naming one; gpupool book lists them"
 	case "distribution":
 		return "ranks are distributed over the nodes in blocks"
-	case "gpu-bind":
+	case "gpu-bind", "tres-bind":
 		return "a task sees all GPUs of its node, unless the job has --gpus-per-task"
 	case "mpi":
 		return "srun provides no PMI; start MPI programs with mpirun"
@@ -64,7 +64,7 @@ func isHint(name string) bool {
 		"hint", "mem-bind", "cpu-bind", "accel-bind", "gres-flags", "threads-per-core", "cores-per-socket", "sockets-per-node", "ntasks-per-core",
 		"ntasks-per-socket", "extra-node-info", "core-spec", "thread-spec", "tmp", "oversubscribe", "gpu-freq", "cpu-freq", "acctg-freq", "profile", "power",
 		"propagate", "mcs-label", "delay-boot", "reboot", "verbose", "disable-status", "quit-on-interrupt", "threads", "msg-timeout", "slurmd-debug",
-		"bell", "no-bell", "kill-command",
+		"bell", "no-bell", "kill-command", "oom-kill-step", "segment", "stepmgr",
 	}, name)
 }
 
@@ -95,6 +95,8 @@ func matchesDefault(s job.Option, opts job.Options) bool {
 	switch s.Name {
 	case "gpu-bind":
 		return value == "none" || value == "per_task:"+opts.Get("gpus-per-task")
+	case "tres-bind":
+		return value == "gres/gpu:none" || value == "gres/gpu:per_task:"+opts.Get("gpus-per-task")
 	case "mpi":
 		return value == "none"
 	case "distribution":
@@ -103,6 +105,37 @@ func matchesDefault(s job.Option, opts job.Options) bool {
 		return !opts.Has("export") || job.HasAnyPrefix(strings.ToUpper(opts.Get("export")), "ALL")
 	}
 	return false
+}
+
+// settleOptions joins the options of a submission, of which later ones win, and checks them.
+func (inv *invocation) settleOptions(sources ...job.Options) (opts job.Options, err error) {
+	for _, o := range slices.Concat(sources...) {
+		expanded := job.Options{o}
+		if o.Name == "tres-per-task" {
+			if expanded, err = perTaskOptions(o.Value); err != nil {
+				return nil, err
+			}
+		}
+		opts = append(opts, expanded...)
+	}
+	return opts, inv.checkOptions(opts)
+}
+
+// perTaskOptions translates a value of --tres-per-task, such as cpu=4,gres/gpu:a100=1, into the older options. Slurm 23.02
+// wrote a colon for the equals sign.
+func perTaskOptions(value string) (opts job.Options, err error) {
+	for item := range strings.SplitSeq(value, ",") {
+		name, amount, _ := strings.Cut(strings.NewReplacer("gres/", "", "gres:", "", "=", ":").Replace(item), ":")
+		switch {
+		case name == "cpu" && amount != "":
+			opts = append(opts, job.Option{Name: "cpus-per-task", Value: amount})
+		case name == "gpu":
+			opts = append(opts, job.Option{Name: "gpus-per-task", Value: cmp.Or(amount, "1")})
+		default:
+			return nil, console.BadOption("Invalid --tres-per-task specification %q: expected cpu=N or gres/gpu[:TYPE]=N, separated by commas", item)
+		}
+	}
+	return opts, nil
 }
 
 // checkOptions refuses the unsupported options of a submission, and warns of the ineffective ones.

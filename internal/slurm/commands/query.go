@@ -154,11 +154,11 @@ func (f jobFilter) apply(jobs []record, state func(record) jobState) []record {
 	allows := func(list []string, value string) bool { return len(list) == 0 || slices.Contains(list, value) }
 	return slices.DeleteFunc(jobs, func(j record) bool {
 		onNode := len(f.nodes) == 0 || slices.ContainsFunc(j.Members, func(m apitype.Member) bool { return allows(f.nodes, m.Host) })
-		// A partition matches by the job's pool, or by the name that was given at submission.
+		// A partition matches by the job's own, by its pool, or by the name that was given at submission.
 		selected := onNode &&
 			allows(f.users, j.User) &&
 			allows(f.names, j.name()) &&
-			(allows(f.partitions, j.Pool) || allows(f.partitions, j.option("partition"))) &&
+			(allows(f.partitions, j.partition()) || allows(f.partitions, j.Pool) || allows(f.partitions, j.option("partition"))) &&
 			allows(f.accounts, j.account()) &&
 			allows(f.qos, j.Priority) &&
 			allows(f.states, state(j).name)

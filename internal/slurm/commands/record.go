@@ -14,6 +14,7 @@ import (
 
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/slurm/gputype"
 	"github.com/gpupool/gpupool/internal/slurm/hostlist"
 	"github.com/gpupool/gpupool/internal/slurm/job"
 )
@@ -244,17 +245,58 @@ func (j record) nodeList() string {
 	return hostlist.Compress(hosts)
 }
 
+func (j record) partition() string { return cmp.Or(j.Partition, j.Pool) }
+
+// requestedKind is the GPU model that the job asked for, or "" if it accepts several.
+func (j record) requestedKind() string {
+	if len(j.Kinds) != 1 {
+		return ""
+	}
+	return j.Kinds[0]
+}
+
+// allocatedKind is "" while the job is pending, even if an earlier attempt had GPUs.
+func (j record) allocatedKind() string {
+	if j.pending() {
+		return ""
+	}
+	return j.Kind
+}
+
+// gresPerNode has at most three fields, which tools such as slurm_gpustat rely on. So a type comes in the spelling of
+// Slurm 23.02, and a fraction, which they could not count, as shards of a hundredth of a GPU.
 func (j record) gresPerNode() string {
-	if j.GPUs == 0 {
+	switch {
+	case j.GPUs == 0:
 		return "N/A"
+	case j.GPUs < 1:
+		return fmt.Sprintf("gres:shard:%.0f", math.Ceil(100*j.GPUs))
+	case j.requestedKind() != "":
+		return fmt.Sprintf("gres/gpu:%s:%g", gputype.Of(j.requestedKind()), j.GPUs)
 	}
 	return fmt.Sprintf("gres:gpu:%g", j.GPUs)
 }
 
-func (j record) tres() string {
-	text := fmt.Sprintf("cpu=%d", j.cpus())
-	if j.GPUs > 0 {
-		text += fmt.Sprintf(",gres/gpu=%g", j.GPUs*float64(j.nodes()))
+// jobGRES is the GPUs that the job was given, or "".
+func (j record) jobGRES() string {
+	if j.GPUs == 0 || j.allocatedKind() == "" {
+		return ""
+	}
+	return fmt.Sprintf("gpu:%s:%g", gputype.Of(j.allocatedKind()), j.GPUs*float64(j.nodes()))
+}
+
+func (j record) requestedTRES() string { return j.tresOn(j.requestedKind()) }
+
+// tres is what the job was given, or until then what it requests.
+func (j record) tres() string { return j.tresOn(cmp.Or(j.allocatedKind(), j.requestedKind())) }
+
+func (j record) tresOn(kind string) string {
+	text, gpus := fmt.Sprintf("cpu=%d", j.cpus()), j.GPUs*float64(j.nodes())
+	if gpus > 0 && kind != "" {
+		text += fmt.Sprintf(",gres/gpu:%s=%g", gputype.Of(kind), gpus)
+	}
+	if gpus > 0 {
+		text += fmt.Sprintf(",gres/gpu=%g", gpus)
 	}
 	if j.MemoryMiB > 0 {
 		text += ",mem=" + formatMemory(j.MemoryMiB*int64(j.nodes()))

@@ -12,6 +12,7 @@ import (
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/slurm/console"
+	"github.com/gpupool/gpupool/internal/slurm/gputype"
 	"github.com/gpupool/gpupool/internal/slurm/hostlist"
 	"github.com/gpupool/gpupool/internal/slurm/job"
 )
@@ -64,6 +65,7 @@ func (inv *invocation) setResources(s *submission, opts job.Options) (err error)
 		s.spec.Memory = fmt.Sprintf("%dMiB", memoryMiB)
 	}
 	s.job.Layout = layout
+	s.job.AsksPartition = layout.GPUs > 0 && len(gputype.PartitionsOf(s.site)) > 0
 	return s.requestLayout()
 }
 
@@ -72,12 +74,7 @@ func (s *submission) requestLayout() (err error) {
 	request, layout := s.job.Request, s.job.Layout
 	gpuType := request.GPUType
 	if gpuType == "" && s.filteredByGPU {
-		var models []string
-		for _, n := range s.nodeTypes {
-			models = append(models, n.Model)
-		}
-		slices.Sort(models)
-		gpuType = strings.Join(slices.Compact(models), "|")
+		gpuType = strings.Join(gputype.Models(s.nodeTypes), "|")
 	}
 	s.spec.GPUs, err = gpuRequest(layout.GPUs, gpuType)
 	if err != nil {
@@ -135,8 +132,11 @@ func (s *submission) chooseLayout(opts job.Options, memory job.Option) job.Layou
 }
 
 func fits(layout job.Layout, n apitype.NodeType, memoryMiB int64) bool {
-	return layout.GPUs <= n.GPUs && layout.CPUs <= n.CPUs && memoryMiB <= n.MemoryMiB
+	return layout.GPUs <= n.GPUs && layout.CPUs <= mostCPUs(n) && memoryMiB <= n.MemoryMiB
 }
+
+// mostCPUs is what one node of a job can have. The kinds of GPU in a host share all its CPUs.
+func mostCPUs(n apitype.NodeType) int { return max(n.HostCPUs, n.CPUs) }
 
 // takeWholeNodes implements --exclusive: it grows a layout to all GPUs and CPUs of the largest node type that can hold
 // the job, and reports whether it did. If there are fewer such hosts than the job has nodes, several of its nodes share
@@ -155,9 +155,9 @@ func (inv *invocation) takeWholeNodes(s *submission, layout *job.Layout, memoryM
 		return false
 	}
 
-	// Prefer a type with enough CPUs, then one with enough hosts, then the most GPUs, and then the most hosts.
+	// Prefer a type with enough CPUs, then one with enough hosts, the default kind, the most GPUs, and the most hosts.
 	rank := func(n apitype.NodeType) []int {
-		return []int{min(n.CPUs, layout.CPUs), min(len(n.Hosts), layout.Nodes), n.GPUs, len(n.Hosts)}
+		return []int{min(mostCPUs(n), layout.CPUs), min(len(n.Hosts), layout.Nodes), map[bool]int{true: 1}[n.Default], n.GPUs, len(n.Hosts)}
 	}
 	node := slices.MaxFunc(usable, func(a, b apitype.NodeType) int { return slices.Compare(rank(a), rank(b)) })
 	nodesPerHost := job.CeilDiv(layout.Nodes, len(node.Hosts))

@@ -43,7 +43,7 @@ func accountingFields(units string) []accountingField {
 		{"JobID", -12, false, func(j record) string { return j.jobID() + j.stepSuffix() }},
 		{"JobIDRaw", -12, false, func(j record) string { return j.rawID() + j.stepSuffix() }},
 		{"JobName", 10, false, func(j record) string { return cmp.Or(strings.TrimPrefix(j.stepSuffix(), "."), j.name()) }},
-		{"Partition", 10, true, func(j record) string { return j.Pool }},
+		{"Partition", 10, true, record.partition},
 		{"Account", 10, false, record.account},
 		{"AllocCPUS", 10, false, cpus}, {"NCPUS", 10, false, cpus}, {"ReqCPUS", 8, false, cpus},
 		{"NNodes", 8, false, nodes}, {"AllocNodes", 10, false, nodes}, {"ReqNodes", 8, false, nodes},
@@ -71,7 +71,7 @@ func accountingFields(units string) []accountingField {
 		{"CPUTimeRAW", 10, false, func(j record) string { return strconv.Itoa(int(cpuTime(j).Seconds())) }},
 		{"NodeList", 15, false, record.accountingNodeList},
 		{"ReqMem", 10, true, func(j record) string { return memoryIn(units, float64(j.MemoryMiB*int64(j.nodes()))) }},
-		{"AllocTRES", 10, false, record.tres}, {"ReqTRES", 10, true, record.tres},
+		{"AllocTRES", 10, false, record.tres}, {"ReqTRES", 10, true, record.requestedTRES},
 		{"NTasks", 8, false, func(j record) string {
 			if j.batchStep {
 				return "1"

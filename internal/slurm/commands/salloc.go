@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"os"
 	"os/signal"
-	"slices"
 	"syscall"
 	"time"
 
@@ -20,8 +19,8 @@ import (
 // salloc runs a shell or a command once, on the first node of a new job, as Slurm does with
 // LaunchParameters=use_interactive_step. The job ends with it.
 func (inv *invocation) salloc(ctx context.Context, given job.Options, command []string) error {
-	opts := slices.Concat(environmentOptions("SALLOC_", newOptionTable(sallocOptions)), given)
-	if err := inv.checkOptions(opts); err != nil {
+	opts, err := inv.settleOptions(environmentOptions("SALLOC_", newOptionTable(sallocOptions)), given)
+	if err != nil {
 		return err
 	}
 	name := "interactive"

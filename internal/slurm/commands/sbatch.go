@@ -1,13 +1,13 @@
 package commands
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"time"
 
@@ -44,8 +44,8 @@ func (inv *invocation) sbatch(ctx context.Context, given job.Options, operands [
 			inv.Warnf("line %d of the script has no effect: #SBATCH must start its line, before the first command", ignoredLine)
 		}
 	}
-	opts := slices.Concat(inScript, environmentOptions("SBATCH_", table), given) // Later options win.
-	if err := inv.checkOptions(opts); err != nil {
+	opts, err := inv.settleOptions(inScript, environmentOptions("SBATCH_", table), given)
+	if err != nil {
 		return err
 	}
 	inv.WarnIgnored(inScript, "it belongs on the command line", "wrap")
@@ -73,7 +73,7 @@ func (inv *invocation) sbatch(ctx context.Context, given job.Options, operands [
 			inv.Warnf("no mail will be sent when the array ends: %s", err)
 		}
 	}
-	inv.printSubmitted(task, s.job)
+	inv.printSubmitted(task, s.job, strings.Contains(s.spec.GPUs, ":"))
 	if opts.Has("wait") {
 		return waitForJob(ctx, api, task.ID)
 	}
@@ -144,7 +144,7 @@ func (inv *invocation) submitBatch(ctx context.Context, api *client.Client, spec
 	return api.Cancel(ctx, task.ID)
 }
 
-func (inv *invocation) printSubmitted(task apitype.Task, j job.Job) {
+func (inv *invocation) printSubmitted(task apitype.Task, j job.Job, namesKind bool) {
 	switch {
 	case j.Options.Has("parsable"):
 		fmt.Fprintln(inv.Out, task.ID)
@@ -156,8 +156,11 @@ func (inv *invocation) printSubmitted(task apitype.Task, j job.Job) {
 	if task.Notice != "" {
 		inv.Warnf("%s", task.Notice)
 	}
-	if task.MaxRuntime != "" && !j.Options.Has("time") && isTerminal(inv.Err) { // Some tools parse both streams together.
-		fmt.Fprintf(inv.Err, "%s: partition %s gives the job a time limit of %s\n", inv.Name, task.Pool, task.MaxRuntime)
+	if limit, _ := job.TimeLimit(j.Options); task.MaxRuntime != "" && limit == 0 && isTerminal(inv.Err) { // Some tools parse both streams together.
+		fmt.Fprintf(inv.Err, "%s: partition %s gives the job a time limit of %s\n", inv.Name, cmp.Or(task.Partition, task.Pool), task.MaxRuntime)
+	}
+	if len(task.Kinds) > 0 && !namesKind && isTerminal(inv.Err) {
+		fmt.Fprintf(inv.Err, "%s: the job gets GPUs of the type %s; --gres=gpu:TYPE:N chooses\n", inv.Name, strings.Join(task.Kinds, " or "))
 	}
 	inv.hintNoGPU(j)
 }

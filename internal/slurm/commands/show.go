@@ -41,7 +41,9 @@ func (inv *invocation) show(ctx context.Context, opts job.Options, args []string
 			slurmVersion)
 		return nil
 	case "job", "jobid":
-		describe = describeJobs
+		describe = func(ctx context.Context, api *client.Client, id string) ([][]string, error) {
+			return describeJobs(ctx, api, id, opts.Has("details"))
+		}
 	case "node":
 		describe = describeNodes
 	case "partition":
@@ -69,7 +71,7 @@ func (inv *invocation) show(ctx context.Context, opts job.Options, args []string
 	return err
 }
 
-func describeJobs(ctx context.Context, api *client.Client, id string) ([][]string, error) {
+func describeJobs(ctx context.Context, api *client.Client, id string, withDetails bool) ([][]string, error) {
 	refs, err := parseJobRefs(splitJobLists(id))
 	if err != nil {
 		return nil, err
@@ -92,6 +94,9 @@ func describeJobs(ctx context.Context, api *client.Client, id string) ([][]strin
 	entries := make([][]string, len(jobs))
 	for i, j := range jobs {
 		entries[i] = j.describe()
+		if gres := j.jobGRES(); withDetails && gres != "" {
+			entries[i] = append(entries[i], "JOB_GRES="+gres)
+		}
 	}
 	return entries, nil
 }
@@ -115,7 +120,7 @@ func (j record) describe() []string {
 		"SubmitTime=" + timestamp(&j.Submitted, ""),
 		fmt.Sprintf("StartTime=%s EndTime=%s", timestamp(cmp.Or(j.startTime(), j.ExpectedStart, j.Begin), "Unknown"),
 			timestamp(cmp.Or(j.Ended, j.RunsUntil), "Unknown")),
-		"Partition=" + j.Pool,
+		"Partition=" + j.partition(),
 		"NodeList=" + j.nodeList(),
 		"BatchHost=" + j.batchHost(),
 		fmt.Sprintf("NumNodes=%d NumCPUs=%d NumTasks=%s CPUs/Task=%s",
@@ -145,7 +150,7 @@ func describeNodes(ctx context.Context, api *client.Client, list string) ([][]st
 	nodes, err := listNodes(ctx, api)
 	var entries [][]string
 	for _, n := range nodes {
-		if names != nil && !slices.Contains(names, n.Name) {
+		if n.isOfKind || names != nil && !slices.Contains(names, n.Name) {
 			continue
 		}
 		state, _ := n.state()
@@ -156,7 +161,7 @@ func describeNodes(ctx context.Context, api *client.Client, list string) ([][]st
 			"GresUsed=" + n.gres(true /* onlyUsed */),
 			fmt.Sprintf("RealMemory=%d AllocMem=%d", n.MemoryMiB, n.MemoryMiB-n.FreeMemoryMiB),
 			"State=" + strings.ToUpper(state),
-			"Partitions=" + n.Pool,
+			"Partitions=" + strings.Join(n.partitions, ","),
 			fmt.Sprintf("CfgTRES=cpu=%d,mem=%s,gres/gpu=%d", n.totalCPUs(), formatMemory(n.MemoryMiB), len(n.GPUs)),
 			fmt.Sprintf("AllocTRES=cpu=%d,gres/gpu=%d", n.usedCPUs(), n.usedGPUs()),
 		})
@@ -170,24 +175,28 @@ func describeNodes(ctx context.Context, api *client.Client, list string) ([][]st
 func describePartitions(ctx context.Context, api *client.Client, name string) ([][]string, error) {
 	nodes, err := listNodes(ctx, api)
 	var entries [][]string
-	// The nodes are ordered by pool, and each iteration consumes those of one pool.
+	// The nodes are ordered by partition, and each iteration consumes those of one.
 	for len(nodes) > 0 {
 		first := nodes[0]
 		var group nodeGroup
 		var cpus, gpus int
 		var memory int64
-		for ; len(nodes) > 0 && nodes[0].Pool == first.Pool; nodes = nodes[1:] {
+		for ; len(nodes) > 0 && nodes[0].partition == first.partition; nodes = nodes[1:] {
 			group = append(group, nodes[0])
 			cpus += nodes[0].totalCPUs()
 			gpus += len(nodes[0].GPUs)
 			memory += nodes[0].MemoryMiB
 		}
-		if name != "" && name != first.Pool {
+		if name != "" && name != first.partition {
 			continue
 		}
+		defaults := "Default=" + map[bool]string{true: "YES", false: "NO"}[first.inDefault]
+		if first.maxRun != "" || first.defaultRun != "" {
+			defaults += fmt.Sprintf(" DefaultTime=%s MaxTime=%s", formatTime(first.defaultRun, longDuration, "NONE"), formatTime(first.maxRun, longDuration, "UNLIMITED"))
+		}
 		entries = append(entries, []string{
-			"PartitionName=" + first.Pool,
-			"Default=" + map[bool]string{true: "YES", false: "NO"}[first.inDefault],
+			"PartitionName=" + first.partition,
+			defaults,
 			"Nodes=" + group.names(),
 			fmt.Sprintf("State=UP TotalCPUs=%d TotalNodes=%d", cpus, len(group)),
 			fmt.Sprintf("TRES=cpu=%d,mem=%s,node=%d,gres/gpu=%d", cpus, formatMemory(memory), len(group), gpus),

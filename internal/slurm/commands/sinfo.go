@@ -9,10 +9,12 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/slurm/gputype"
 	"github.com/gpupool/gpupool/internal/slurm/hostlist"
 	"github.com/gpupool/gpupool/internal/slurm/job"
 )
@@ -21,15 +23,19 @@ import (
 const sinfoOptions = `p,partition= n,nodes= t,states= N,Node l,long s,summarize R,list-reasons o,format= O,Format= h,noheader S,sort=
 	i,iterate= a,all e,exact local noconvert M,clusters|cluster=`
 
-// node is a host in Slurm's terms.
+// node is a host in Slurm's terms, as one partition sees it.
 type node struct {
 	apitype.Host
-	inDefault bool   // its pool is the default partition
-	maxRun    string // its pool's time limit for the caller, or ""
-	gpus      []apitype.GPU
+	partition          string // its pool, or one that selects some of the pool's kinds of GPU
+	isOfKind           bool   // the latter, so only those GPUs count
+	inDefault          bool   // the partition is the default
+	maxRun, defaultRun string // the partition's time limits for the caller, or ""
+	gpus               []apitype.GPU
+
+	partitions []string // all that have the host; only if isOfKind is false
 }
 
-// listNodes returns the hosts, ordered by pool as the server orders pools.
+// listNodes returns the hosts once for each partition that has them. The pools come first, as the server orders them.
 func listNodes(ctx context.Context, api *client.Client) ([]node, error) {
 	pools, err := api.Pools(ctx)
 	if err != nil {
@@ -50,19 +56,81 @@ func listNodes(ctx context.Context, api *client.Client) ([]node, error) {
 	for i, pool := range pools {
 		for _, host := range hosts {
 			if host.Pool == pool.Name {
-				nodes = append(nodes, node{Host: host, inDefault: i == 0, maxRun: pool.MaxRun, gpus: gpus[host.Name]}) // The first pool is the default.
+				nodes = append(nodes, node{Host: host, partition: pool.Name, inDefault: i == 0, // The first pool is the default.
+					maxRun: pool.MaxRun, defaultRun: pool.DefaultRun, gpus: gpus[host.Name], partitions: []string{pool.Name}})
 			}
 		}
 	}
-	return nodes, nil
+	if !slices.ContainsFunc(pools, func(p apitype.Pool) bool { return len(p.Kinds) > 0 }) {
+		return nodes, nil
+	}
+	site, err := api.SlurmSite(ctx)
+	return withKindPartitions(nodes, pools, gputype.PartitionsOf(site)), err
 }
 
-func (n node) timeLimit() string {
-	limit, err := work.ParseDuration(n.maxRun)
-	if err != nil || limit == 0 {
-		return "infinite"
+// withKindPartitions adds the nodes of the partitions that select kinds of GPU. The one that plain jobs get is the default.
+func withKindPartitions(nodes []node, pools []apitype.Pool, partitions gputype.Partitions) []node {
+	var added []node
+	for _, pool := range pools {
+		var defaults []string
+		for _, kind := range pool.Kinds {
+			if kind.Default {
+				defaults = append(defaults, kind.Kind)
+			}
+		}
+		plain := partitions.Covering(pool.Name, defaults)
+		for _, p := range partitions {
+			for i, n := range nodes {
+				if n = n.within(p, pool); p.Pool == pool.Name && n.Pool == pool.Name && len(n.gpus) > 0 {
+					n.inDefault = pool.Name == pools[0].Name && p.Name == plain
+					nodes[i].partitions = append(nodes[i].partitions, p.Name)
+					added = append(added, n)
+				}
+			}
+		}
+		for i := range nodes {
+			nodes[i].inDefault = nodes[i].inDefault && (plain == "" || nodes[i].Pool != pool.Name)
+		}
 	}
-	return shortDuration(limit)
+	return append(nodes, added...)
+}
+
+// within returns a node with only the GPUs of a partition, and the shortest limits of their kinds.
+func (n node) within(p gputype.Partition, pool apitype.Pool) node {
+	out := node{Host: n.Host, partition: p.Name, isOfKind: true}
+	out.GPUs, out.FreeGPUs = nil, 0
+	for _, g := range n.gpus {
+		if slices.Contains(p.Models, g.Model) {
+			out.gpus, out.GPUs = append(out.gpus, g), append(out.GPUs, g.GPU)
+			if g.State == "free" {
+				out.FreeGPUs++
+			}
+		}
+	}
+	for _, kind := range pool.Kinds {
+		if slices.Contains(p.Models, kind.Kind) {
+			out.maxRun, out.defaultRun = shorterLimit(out.maxRun, kind.MaxRun), shorterLimit(out.defaultRun, kind.DefaultRun)
+		}
+	}
+	return out
+}
+
+// shorterLimit compares two durations of the API, where "" is no limit.
+func shorterLimit(a, b string) string {
+	x, _ := work.ParseTimeLimit(a)
+	if y, _ := work.ParseTimeLimit(b); x == 0 || y != 0 && y < x {
+		return b
+	}
+	return a
+}
+
+// formatTime formats a partition's limit, or returns none if it has none.
+func formatTime(limit string, format func(time.Duration) string, none string) string {
+	d, err := work.ParseDuration(limit)
+	if err != nil || d == 0 {
+		return none
+	}
+	return format(d)
 }
 
 func (n node) totalCPUs() int { return int(n.CPUs) }
@@ -130,7 +198,7 @@ func (n node) gres(onlyUsed bool) string {
 		}
 	}
 	for i, model := range models {
-		models[i] = fmt.Sprintf("gpu:%s:%d", strings.ToLower(model), count[model])
+		models[i] = fmt.Sprintf("gpu:%s:%d", gputype.Of(model), count[model])
 	}
 	return cmp.Or(strings.Join(models, ","), null)
 }
@@ -181,10 +249,10 @@ func sinfoFields() []field[nodeGroup] {
 	}
 	fixed := constant[nodeGroup]
 	return []field[nodeGroup]{
-		{'P', "Partition", "PARTITION", first(func(n node) any { return n.Pool + map[bool]string{true: "*"}[n.inDefault] })},
-		{'R', "PartitionName", "PARTITION", first(func(n node) any { return n.Pool })},
+		{'P', "Partition", "PARTITION", first(func(n node) any { return n.partition + map[bool]string{true: "*"}[n.inDefault] })},
+		{'R', "PartitionName", "PARTITION", first(func(n node) any { return n.partition })},
 		{'a', "Available", "AVAIL", fixed("up")},
-		{'l', "Time", "TIMELIMIT", first(func(n node) any { return n.timeLimit() })},
+		{'l', "Time", "TIMELIMIT", first(func(n node) any { return formatTime(n.maxRun, shortDuration, "infinite") })},
 		{'D', "Nodes", "NODES", func(g nodeGroup) string { return strconv.Itoa(len(g)) }},
 		{'N', "NodeList", "NODELIST", nodeGroup.names},
 		{'n', "NodeHost", "HOSTNAMES", first(func(n node) any { return n.Name })},
@@ -203,7 +271,7 @@ func sinfoFields() []field[nodeGroup] {
 		{'f', "Features", "AVAIL_FEATURES", fixed(null)},
 		{'b', "features_act", "ACTIVE_FEATURES", fixed(null)},
 		{'O', "CPUsLoad", "CPU_LOAD", fixed("N/A")},
-		{'L', "DefaultTime", "DEFAULTTIME", fixed("n/a")},
+		{'L', "DefaultTime", "DEFAULTTIME", first(func(n node) any { return formatTime(n.defaultRun, shortDuration, "n/a") })},
 		{'s', "Size", "JOB_SIZE", fixed("1-infinite")},
 		{'r', "Root", "ROOT", fixed("no")},
 		{'h', "OverSubscribe", "OVERSUBSCRIBE", fixed("NO")},
@@ -253,15 +321,30 @@ func (inv *invocation) sinfo(ctx context.Context, opts job.Options, _ []string) 
 			})
 			return (states != nil && !inState) ||
 				(names != nil && !slices.Contains(names, n.Name)) ||
-				(partitions != nil && !slices.Contains(partitions, n.Pool)) ||
+				(partitions != nil && !slices.Contains(partitions, n.partition)) ||
 				(opts.Has("list-reasons") && n.Up && !n.isDrained()) // --list-reasons omits healthy nodes.
 		})
+		if !slices.ContainsFunc(format.columns, func(c column[nodeGroup]) bool { return c.letter == 'P' || c.letter == 'R' }) {
+			nodes = withoutRepeats(nodes)
+		}
 		groups := groupNodes(nodes, format, opts.Has("Node"))
 		if err := sortRows(groups, opts.List("sort"), fields); err != nil {
 			return err
 		}
 		inv.printDate(opts)
 		return format.print(inv.Out, groups, !opts.Has("noheader"))
+	})
+}
+
+// withoutRepeats drops a node if an earlier one has all its GPUs, so that scripts which ask for no partition count each once.
+func withoutRepeats(nodes []node) []node {
+	listed := map[int]bool{}
+	return slices.DeleteFunc(nodes, func(n node) bool {
+		isRepeat := n.isOfKind
+		for _, g := range n.GPUs {
+			isRepeat, listed[g] = isRepeat && listed[g], true
+		}
+		return isRepeat
 	})
 }
 

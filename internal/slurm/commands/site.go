@@ -7,14 +7,13 @@ import (
 	"path"
 	"regexp"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/work"
-	"github.com/gpupool/gpupool/internal/lazyregexp"
 	"github.com/gpupool/gpupool/internal/slurm/console"
+	"github.com/gpupool/gpupool/internal/slurm/gputype"
 	"github.com/gpupool/gpupool/internal/slurm/hostlist"
 	"github.com/gpupool/gpupool/internal/slurm/job"
 )
@@ -102,6 +101,9 @@ func (inv *invocation) resolvePartition(site apitype.SlurmSite, list string) (ap
 		return apitype.SlurmAlias{}, nil
 	}
 	names := strings.Split(list, ",")
+	if union, ok := unionOfKinds(site, names); ok {
+		return union, nil
+	}
 	for _, name := range names {
 		alias, known := findAlias(site.Partitions, name)
 		// A pool's own name wins over an alias. If the server has listed no pools, the name is sent unchanged.
@@ -125,6 +127,20 @@ func (inv *invocation) resolvePartition(site apitype.SlurmSite, list string) (ap
 	return apitype.SlurmAlias{}, nil
 }
 
+// unionOfKinds resolves a list such as big,small, whose partitions all select kinds of GPU in one pool. The job can have any.
+func unionOfKinds(site apitype.SlurmSite, names []string) (union apitype.SlurmAlias, ok bool) {
+	var models []string
+	for i, name := range names {
+		alias, _ := findAlias(site.Partitions, name)
+		if alias.Model == "" || slices.Contains(site.Pools, name) || i > 0 && alias.Pool != union.Pool {
+			return union, false
+		}
+		models = append(models, alias.Model)
+		union = apitype.SlurmAlias{Pool: alias.Pool, Model: strings.Join(models, "|")}
+	}
+	return union, len(site.Pools) > 0
+}
+
 // constraintTerms reads --constraint as terms that must all hold, each with its alternatives. Brackets
 // and counts are dropped, because all nodes of a job are alike.
 // For example, "[a100|h100]&ib*2" becomes {{"a100", "h100"}, {"ib"}}.
@@ -145,7 +161,7 @@ func (inv *invocation) applyConstraint(s *submission, terms [][]string, inPool [
 		for _, feature := range features {
 			if alias, mapped := findAlias(s.site.Constraints, feature); mapped {
 				models = append(models, alias.Model)
-			} else if feature != "" && slices.ContainsFunc(inPool, func(n apitype.NodeType) bool { return matchesGPU(feature, n) }) {
+			} else if len(gputype.Select(inPool, feature)) > 0 {
 				models = append(models, feature)
 			}
 		}
@@ -165,54 +181,12 @@ func (inv *invocation) applyConstraint(s *submission, terms [][]string, inPool [
 // filterByGPU keeps the node types whose GPU matches one of the names. If none matches, it changes nothing and returns
 // false.
 func (s *submission) filterByGPU(names ...string) bool {
-	kept := slices.DeleteFunc(slices.Clone(s.nodeTypes), func(n apitype.NodeType) bool {
-		return !slices.ContainsFunc(names, func(name string) bool { return matchesGPU(name, n) })
-	})
+	kept := gputype.Select(s.nodeTypes, names...)
 	if len(kept) > 0 {
 		s.nodeTypes = kept
 		s.filteredByGPU = true
 	}
 	return len(kept) > 0
-}
-
-// matchesGPU reports whether a name that a Slurm site might choose fits a node's GPUs, such as h100,
-// nvidia_h100_80gb_hbm3, a100-80, volta32gb or 80gb.
-func matchesGPU(name string, n apitype.NodeType) bool {
-	if n.GPUs == 0 {
-		return false
-	}
-	if strings.EqualFold(name, n.Model) {
-		return true
-	}
-	family, gib := splitGPUName(name, n.Architecture)
-	if family == "" { // A size alone, such as 80gb, is a minimum.
-		return float64(n.GPUMemoryMiB)/1024 >= 0.9*gib
-	}
-	ownFamily, _ := splitGPUName(n.Model, n.Architecture)
-	ratio := float64(n.GPUMemoryMiB) / 1024 / gib // Drivers report up to a tenth less than the name says.
-	return family == ownFamily && (gib == 0 || ratio >= 0.9 && ratio <= 1.1)
-}
-
-var (
-	gpuNameNoise = lazyregexp.New(`^(nvidia|tesla|geforce|quadro|gpu|rtx|gtx|sxm\d?|pcie|hbm\d?e?|nvl)$`)
-	// gpuNameSize matches a word with a memory size. In "80gb" or "volta32gb", group 1 is the prefix and group 2 the
-	// size. In a bare number such as "80", group 4 is the size.
-	gpuNameSize = lazyregexp.New(`^([a-z]{3,})?(\d{1,3})gb?$|^()(\d{2,3})$`)
-)
-
-// splitGPUName returns a name's GPU family and memory size, dropping vendor, form factor and architecture.
-// For example, nvidia_h100_80gb_hbm3 gives "h100" and 80. A part that the name lacks is "" or 0.
-func splitGPUName(name, architecture string) (family string, gib float64) {
-	for _, word := range strings.FieldsFunc(strings.ToLower(name), func(r rune) bool { return strings.ContainsRune("-_. ", r) }) {
-		if m := gpuNameSize().FindStringSubmatch(word); m != nil {
-			word = m[1]
-			gib, _ = strconv.ParseFloat(m[2]+m[4], 64)
-		}
-		if !gpuNameNoise().MatchString(word) && !strings.EqualFold(word, architecture) {
-			family += strings.TrimPrefix(strings.TrimPrefix(word, "rtx"), "gtx")
-		}
-	}
-	return family, gib
 }
 
 // warnIgnoredHosts warns that --nodelist and --exclude are ignored, unless every possible placement satisfies them.

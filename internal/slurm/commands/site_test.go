@@ -8,6 +8,7 @@ import (
 
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/slurm/console"
+	"github.com/gpupool/gpupool/internal/slurm/gputype"
 )
 
 func testNodes(pool, model, architecture string, hosts, gpus int, gpuMiB int64) apitype.NodeType {
@@ -111,7 +112,7 @@ func TestGPUNames(t *testing.T) {
 		{testNodes("", "A10G", "", 1, 1, 23028), "a10g", "a10"},
 	} {
 		for name := range strings.FieldsSeq(x.is + " " + x.isnt) {
-			if want := slices.Contains(strings.Fields(x.is), name); matchesGPU(name, x.node) != want {
+			if want := slices.Contains(strings.Fields(x.is), name); gputype.Matches(name, x.node) != want {
 				t.Errorf("%s describes %s: got %v", name, x.node.Model, !want)
 			}
 		}

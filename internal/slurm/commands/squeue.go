@@ -38,7 +38,7 @@ func squeueFields() []field[record] {
 		{'u', "UserName", "USER", func(j record) string { return j.User }},
 		{'U', "UserID", "UID", record.uid},
 		{'a', "Account", "ACCOUNT", record.account},
-		{'P', "Partition", "PARTITION", func(j record) string { return j.Pool }},
+		{'P', "Partition", "PARTITION", record.partition},
 		{'q', "QOS", "QOS", func(j record) string { return j.Priority }},
 		{'Q', "PriorityLong", "PRIORITY", number(record.priority)},
 		{'p', "Priority", "PRIORITY", func(j record) string { return fmt.Sprintf("%.14f", float64(j.priority())/topPriority) }},
@@ -182,7 +182,7 @@ func queueOrder(a, b record) int {
 		}
 		return 0
 	}
-	return cmp.Or(strings.Compare(a.Pool, b.Pool), cmp.Compare(rank(a), rank(b)))
+	return cmp.Or(strings.Compare(a.partition(), b.partition()), cmp.Compare(rank(a), rank(b)))
 }
 
 func (inv *invocation) printDate(opts job.Options) {

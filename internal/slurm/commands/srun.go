@@ -23,8 +23,8 @@ func (inv *invocation) srun(ctx context.Context, given job.Options, command []st
 	if command[0] == ":" {
 		return errors.New("heterogeneous jobs are not supported: run each component with its own srun")
 	}
-	opts := slices.Concat(environmentOptions("SRUN_", newOptionTable(srunOptions)), given)
-	if err := inv.checkOptions(opts); err != nil {
+	opts, err := inv.settleOptions(environmentOptions("SRUN_", newOptionTable(srunOptions)), given)
+	if err != nil {
 		return err
 	}
 	inv.WarnIgnored(opts, "srun waits for all of its tasks", "wait")

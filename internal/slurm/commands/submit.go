@@ -130,6 +130,8 @@ func setTimes(s *submission, opts job.Options) error {
 	s.spec.LimitPerAttempt = true
 	if limit > 0 {
 		s.spec.MaxRuntime = limit.String()
+	} else if opts.Has("time") { // It asks for the partition's maximum, not its default.
+		s.spec.MaxRuntime = "none"
 	}
 	if opts.Has("begin") {
 		at, ok := parseTime(opts.Get("begin"), time.Now(), true /* future */)

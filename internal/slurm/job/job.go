@@ -47,6 +47,8 @@ type Job struct {
 	UserGangVariables []string  `json:"exported,omitempty"` // the GangVariables that the user set
 	FromSalloc        bool      `json:"salloc,omitempty"`
 	StepGPUs          int       `json:"step_gpus,omitempty"` // per node, as requested before --exclusive added the rest
+
+	AsksPartition bool `json:"asks_partition,omitempty"` // its partition depends on its kind of GPU, which the server may choose
 }
 
 // Encode returns the variables that carry a job and its script.

@@ -27,6 +27,8 @@ type allocation struct {
 	node     int      // the gang member that this process runs in
 	hosts    []string // by node; see hostlist.DistinctNames
 	stateDir string   // see job.StateVariable
+
+	partition string // "" if that is its pool; see Program.askPartition
 }
 
 func currentAllocation() (*allocation, error) {
@@ -81,7 +83,7 @@ func (a *allocation) environment() []string {
 	devices := os.Getenv("CUDA_VISIBLE_DEVICES")
 	set(a.id, "JOB_ID", "JOBID")
 	set(os.Getenv("GPUPOOL_NAME"), "JOB_NAME")
-	set(os.Getenv("GPUPOOL_POOL"), "JOB_PARTITION")
+	set(cmp.Or(a.partition, os.Getenv("GPUPOOL_POOL")), "JOB_PARTITION")
 	set(cmp.Or(a.Options.Get("account"), os.Getenv("GPUPOOL_TENANT")), "JOB_ACCOUNT")
 	set(cmp.Or(a.Options.Get("qos"), "normal"), "JOB_QOS")
 	set(job.CurrentUser(), "JOB_USER")

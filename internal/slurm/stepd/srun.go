@@ -96,5 +96,6 @@ func (prog *Program) Join(ctx context.Context, args []string) error {
 		// As in Slurm, the job's task count is not inherited from outside.
 		opts = append(opts, job.Option{Name: "ntasks-per-node", Value: "1"})
 	}
+	prog.askPartition(ctx, a)
 	return prog.srunStep(ctx, a, opts, args[1:], prog.withCommandsOnPath(a.environment(), a.stateDir))
 }

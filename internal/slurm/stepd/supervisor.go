@@ -76,6 +76,7 @@ func (prog *Program) Supervise(ctx context.Context, args []string) error {
 	if err != nil {
 		return err
 	}
+	prog.askPartition(ctx, a)
 	s.env = s.withCommandsOnPath(s.environment(), s.stateDir)
 
 	var run func(context.Context) (status, error)
@@ -328,6 +329,19 @@ func (s *supervisor) task(ctx context.Context) (apitype.Task, error) {
 		return apitype.Task{}, err
 	}
 	return api.Task(ctx, s.id)
+}
+
+// askPartition learns the job's partition from the server. If that does not answer, the job runs with its pool's name.
+func (prog *Program) askPartition(ctx context.Context, a *allocation) {
+	if !a.AsksPartition {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
+	defer cancel()
+	if api, err := prog.Connect(); err == nil {
+		task, _ := api.Task(ctx, a.id)
+		a.partition = task.Partition
+	}
 }
 
 // prepareSalloc sets up a job of salloc.

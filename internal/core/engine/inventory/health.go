@@ -26,6 +26,7 @@ type VerdictRecord struct {
 
 	ForeignMiB int64  `json:"foreign_mib,omitempty"` // see driver.Verdict
 	HostFaults string `json:"host_faults,omitempty"` // likewise, but set only for a precaution
+	Excluded   bool   `json:"excluded,omitempty"`    // see driver.Verdict
 }
 
 // IsPrecaution reports whether v, which may be nil, is a cordon that only the faults of other GPUs caused.

@@ -103,6 +103,24 @@ func (q *Ledger) UnusedGuarantees() (milli int) {
 	return milli
 }
 
+// UnusedGuaranteesOn is the part of UnusedGuarantees that tenants could claim on the GPU model with this key. A guarantee
+// has no kind, so only a tenant's limits on that model reduce it.
+func (q *Ledger) UnusedGuaranteesOn(key string, except ...string) (milli int) {
+	for name, t := range q.tenants { // map order is irrelevant: a sum of whole numbers
+		if t.GuaranteeGPUs == 0 || slices.Contains(except, name) {
+			continue
+		}
+		claim := q.Headroom(name)
+		for kind, limit := range t.LimitModels { // map order is irrelevant: a minimum
+			if work.IsKind(kind, key) {
+				claim = min(claim, int(limit*1000)-q.HeldOfModel(name, kind))
+			}
+		}
+		milli += max(claim, 0)
+	}
+	return milli
+}
+
 // These index the arrays that have one entry for each resource.
 const (
 	resourceGPU = iota

@@ -93,7 +93,7 @@ func (q *Ledger) WhyOverModelLimit(tenant, key string, milli int) work.Reason {
 	}
 	for _, name := range slices.Sorted(maps.Keys(limits.LimitModels)) {
 		held, limit := q.HeldOfModel(tenant, name), limits.LimitModels[name]
-		if work.MatchesModel(name, key) && float64(held+milli) > limit*1000 {
+		if work.IsKind(name, key) && float64(held+milli) > limit*1000 {
 			return work.WaitLimit.Reasonf("tenant %s uses %g %s of its quota limit of %g; this task needs %g more",
 				tenant, gpus(held), gpusOfModel(name), limit, gpus(milli))
 		}
@@ -150,7 +150,7 @@ func (q *Ledger) OverLimitGPUs(tenant string, milli int) (forbidden []int, reaso
 		var notFullyCharged []int
 		charged := 0 // the tenant's charge on the GPUs of this model
 		for _, g := range q.cluster.GPUs {
-			if model != "" && !work.MatchesModel(model, g.Model) || g.Removed() {
+			if model != "" && !work.IsKind(model, g.Model) || g.Removed() {
 				continue
 			}
 			use := q.useOf(tenant, g.Number)
@@ -276,7 +276,7 @@ func (q *Ledger) MayEverUse(tenant, key string, milli int) bool {
 func (q *Ledger) modelLimitBelow(tenant, key string, milli int) string {
 	limits := q.tenants[tenant].LimitModels
 	for _, name := range slices.Sorted(maps.Keys(limits)) {
-		if work.MatchesModel(name, key) && float64(milli) > limits[name]*1000 {
+		if work.IsKind(name, key) && float64(milli) > limits[name]*1000 {
 			return name
 		}
 	}
@@ -299,6 +299,25 @@ func (q *Ledger) CheckBooked(tenant string, n int) error {
 	if x := q.tenants[tenant]; x.LimitGPUs > 0 && float64(n) > x.LimitGPUs {
 		return work.OverLimitf("tenant %s has a quota limit of %g GPUs, and would have %d booked at that time",
 			tenant, x.LimitGPUs, n)
+	}
+	return nil
+}
+
+// CheckBookedModel is CheckBooked for the limits by model. It rejects n GPUs of the model with this key, beside those that
+// the tenant has booked for that time.
+func (q *Ledger) CheckBookedModel(tenant, key string, n int, booked []int) error {
+	limits := q.tenants[tenant].LimitModels
+	for _, name := range slices.Sorted(maps.Keys(limits)) {
+		total := n
+		for _, g := range booked {
+			if work.IsKind(name, q.cluster.GPUs[g].Model) {
+				total++
+			}
+		}
+		if work.IsKind(name, key) && float64(total) > limits[name] {
+			return work.OverLimitf("tenant %s has a quota limit of %g %s, and would have %d booked at that time",
+				tenant, limits[name], gpusOfModel(name), total)
+		}
 	}
 	return nil
 }

@@ -21,6 +21,7 @@ const (
 	Preemptible    Kind = "preemptible"     // submit it again, no longer refusing preemption
 	SmallerRequest Kind = "smaller request" // submit it again with Request
 	AnyGPUModel    Kind = "any GPU model"   // submit it again without naming GPU models
+	OtherGPUKind   Kind = "other GPU kind"  // submit it again for the kind Name
 	OtherPool      Kind = "other pool"      // submit it again to the pool Name
 	Release        Kind = "release"         // end the hold on Task
 	StopServers    Kind = "stop servers"    // stop its tenant's endless tasks that Name lists, until it has started

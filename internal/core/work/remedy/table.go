@@ -49,6 +49,10 @@ func forTasks() map[Kind]wording {
 			role:   work.RoleTenant,
 			server: "submitted again without the GPU model constraint, it would fit now",
 		},
+		OtherGPUKind: {
+			role:   work.RoleTenant,
+			server: "submitted again for the kind {name} (--gpus N:{name}), it would fit now",
+		},
 		OtherPool: {
 			role:       work.RoleTenant,
 			server:     "submitted again with --pool {name}, it would fit now",

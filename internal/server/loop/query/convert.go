@@ -48,6 +48,10 @@ func (st *State) taskToAPI(t *engine.Task) apitype.Task {
 		Faults:     t.Faults,
 		LastFault:  st.faultToAPI(t.Fault, Scope{All: true}),
 	}
+	out.Kind = t.Kind
+	if named := t.Spec.Request.Models; len(named) > 0 { // A family such as A100 also stands for models that are not here.
+		out.Kinds = slices.DeleteFunc(st.Cluster().Kinds(t.Spec.Pool), func(key string) bool { return !slices.Contains(named, key) })
+	}
 	st.addSchedule(&out, t)
 	st.addElastic(&out, t)
 	if l := t.Lease(); l != nil {

@@ -264,6 +264,10 @@ func (r Reader) NodeTypes() (types []apitype.NodeType) {
 	onKubernetes := r.OnKubernetes()
 	st := r.lock()
 	defer st.Unlock()
+	defaultKinds := map[string]string{}
+	for _, p := range st.Pools() {
+		defaultKinds[p.Name] = p.DefaultKind
+	}
 	for _, h := range st.Hosts() {
 		if h.Removed() {
 			continue
@@ -280,9 +284,10 @@ func (r Reader) NodeTypes() (types []apitype.NodeType) {
 		}
 		for _, model := range slices.Sorted(maps.Keys(counts)) {
 			// Divide the host's CPUs among its GPU models, in proportion to their GPUs.
-			cpus := int(h.Info.CPUMilli/1000) * max(counts[model], 1) / max(len(h.GPUs), 1)
+			hostCPUs := int(h.Info.CPUMilli / 1000)
+			cpus := hostCPUs * max(counts[model], 1) / max(len(h.GPUs), 1)
 			if onKubernetes { // Leave a core for other pods; a job that requested every core would never start.
-				cpus = max(cpus-1, 1)
+				cpus, hostCPUs = max(cpus-1, 1), max(hostCPUs-1, 1)
 			}
 			i := slices.IndexFunc(types, func(t apitype.NodeType) bool {
 				return t.Pool == h.Pool && t.Model == model && t.GPUs == counts[model]
@@ -296,13 +301,15 @@ func (r Reader) NodeTypes() (types []apitype.NodeType) {
 					GPUs:         counts[model],
 					GPUMemoryMiB: boards[model].MemoryMiB,
 					CPUs:         cpus,
+					HostCPUs:     hostCPUs,
 					MemoryMiB:    h.Info.MemMiB,
+					Default:      model != "" && work.IsKind(defaultKinds[h.Pool], model),
 				})
 			}
 			// A group reports the CPUs and memory that every one of its hosts has.
 			t := &types[i]
 			t.Hosts = append(t.Hosts, h.Info.Name)
-			t.CPUs = min(t.CPUs, cpus)
+			t.CPUs, t.HostCPUs = min(t.CPUs, cpus), min(t.HostCPUs, hostCPUs)
 			t.MemoryMiB = min(t.MemoryMiB, h.Info.MemMiB)
 		}
 	}

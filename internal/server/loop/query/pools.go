@@ -3,6 +3,7 @@ package query
 import (
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/engine"
@@ -234,9 +235,12 @@ func (r Reader) Bookings(scope Scope) (all []apitype.Booking) {
 		problem := b.Problem()
 		if scope.Includes(b.Tenant) {
 			problem = b.ProblemForOwner()
+			if note := st.noteOnBooking(&b, scope); note != "" {
+				problem = strings.TrimPrefix(problem+"; "+note, "; ")
+			}
 		}
 		all = append(all, apitype.Booking{ID: b.ID, Tenant: b.Tenant, Pool: b.Pool, GPUs: b.GPUs, From: from.Std(), To: to.Std(),
-			Kind: st.KindOfBooking(&b), Problem: problem})
+			All: b.All, Kind: st.KindOfBooking(&b), Problem: problem})
 	}
 	return all
 }
@@ -249,4 +253,19 @@ func (r Reader) Booking(scope Scope, id uint64) (apitype.Booking, error) {
 		}
 	}
 	return apitype.Booking{}, work.NotFoundf("booking %d does not exist, has ended, or belongs to another tenant", id)
+}
+
+// noteOnBooking tells a booking's owner if plain jobs would not use it, and an operator which jobs a maintenance window meets.
+func (st *State) noteOnBooking(b *work.Booking, scope Scope) string {
+	if !b.All {
+		kind := st.KindOfBooking(b)
+		if plain := st.KindsOfPlainJob(b.Pool, b.Tenant); kind != "" && len(plain) > 0 && !slices.Contains(plain, kind) {
+			return fmt.Sprintf("jobs that name no kind get %s, so name this one to use it: --gpus N:%s", strings.Join(plain, " or "), kind)
+		}
+		return ""
+	}
+	if !scope.All {
+		return ""
+	}
+	return st.DescribeTasksInTheWay(b)
 }

@@ -134,6 +134,8 @@ func redacted(t apitype.Task) apitype.Task {
 		Request:           t.Request,
 		GPUs:              t.GPUs,
 		Gang:              t.Gang,
+		Kind:              t.Kind,
+		Kinds:             t.Kinds,
 		CPUs:              t.CPUs,
 		MemoryMiB:         t.MemoryMiB,
 		State:             t.State,

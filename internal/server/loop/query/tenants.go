@@ -31,7 +31,7 @@ func (r Reader) Tenants(scope Scope, after string) (out []apitype.Tenant) {
 			Weight:     cmp.Or(t.Weight, 1),
 			Tokens:     tokens[t.Name],
 			HeldGPUs:   float64(st.Usage(t.Name).Milli) / 1000,
-			Configured: t.Source == work.FromConfig,
+			Configured: t.Source.IsInFile(),
 		}
 		x.Limits, x.Held = st.resourcesOf(t)
 		if gpus, reduced := st.GuaranteeInForce(t.Name); reduced {

@@ -14,15 +14,29 @@ const idleLimitAdvice = "to end such claims, set max_idle in the pool's time_lim
 // addTimeLimits adds the limits that apply to the caller. Those who see all tenants get every rule, and are told if a
 // missing idle limit keeps jobs waiting.
 func (st *State) addTimeLimits(out *apitype.Pool, p engine.PoolView, scope Scope) {
-	out.MaxRun = formatDuration(st.TimeLimit(p.Name, scope.Tenant, work.Training).MaxRun)
+	plain := st.JobLimits(p.Name, scope.Tenant)
+	out.MaxRun, out.DefaultRun = formatDuration(plain.MaxRun), formatDuration(plain.DefaultRun)
+	for _, kind := range st.kindsIfSeveral(p.Name) {
+		limit := st.JobLimits(p.Name, scope.Tenant, kind)
+		out.Kinds = append(out.Kinds, apitype.PoolKind{
+			Kind:       kind,
+			Default:    work.IsKind(p.DefaultKind, kind),
+			MaxRun:     formatDuration(limit.MaxRun),
+			DefaultRun: formatDuration(limit.DefaultRun),
+		})
+	}
+	own, _ := st.Tenant(scope.Tenant)
 	for _, rule := range p.TimeLimits {
-		tenants := slices.DeleteFunc(slices.Clone(rule.Tenants), func(name string) bool { return !scope.Includes(name) })
+		isForOthers := func(name string) bool { return !scope.Includes(name) && !slices.Contains(own.Groups, name) }
+		tenants := slices.DeleteFunc(slices.Clone(rule.Tenants), isForOthers)
 		if len(rule.Tenants) == 0 || len(tenants) > 0 {
 			out.TimeLimits = append(out.TimeLimits, apitype.TimeLimit{
-				Tenants: tenants,
-				Class:   string(rule.Class),
-				MaxRun:  formatDuration(rule.MaxRun),
-				MaxIdle: formatDuration(rule.MaxIdle),
+				Tenants:    tenants,
+				Class:      string(rule.Class),
+				MaxRun:     formatDuration(rule.MaxRun),
+				MaxIdle:    formatDuration(rule.MaxIdle),
+				Kind:       rule.Kind,
+				DefaultRun: formatDuration(rule.DefaultRun),
 			})
 		}
 	}
@@ -31,6 +45,13 @@ func (st *State) addTimeLimits(out *apitype.Pool, p engine.PoolView, scope Scope
 	} else if scope.All {
 		out.Advice = st.adviseOnShells(p.Name)
 	}
+}
+
+func (st *State) kindsIfSeveral(pool string) []string {
+	if kinds := st.Cluster().Kinds(pool); len(kinds) > 1 {
+		return kinds
+	}
+	return nil
 }
 
 // adviseOnShells says what to do about the forgotten shells of a pool in which tasks wait, or returns "".

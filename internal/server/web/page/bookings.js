@@ -50,7 +50,7 @@ function bookingTable(items, self, change) {
   }
   return table('Bookings', [
     { name: 'Tenant', cell: (item) => tenantName(item.tenant, self) },
-    { name: 'GPUs', cell: (item) => [num(item.gpus.length), el('small', null, ` GPU ${item.gpus.join(', ')}${item.kind ? ` (${item.kind})` : ''}${item.problem ? `; ${item.problem}` : ''}`)] },
+    { name: 'GPUs', cell: (item) => [num(item.gpus.length), el('small', null, ` ${item.all ? 'all GPUs, for maintenance' : `GPU ${item.gpus.join(', ')}`}${item.kind ? ` (${item.kind})` : ''}${item.problem ? `; ${item.problem}` : ''}`)] },
     { name: 'From', cell: (item) => clock(item.from) },
     { name: 'To', cell: (item) => clock(item.to) },
     { name: 'Actions', class: 'n acts', cell: (item) => maySubmit(self) && (!self.tenant || item.tenant === self.tenant)

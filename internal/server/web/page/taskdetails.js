@@ -48,6 +48,7 @@ export function detailsCard({ task, detail = [] }, self) {
     ['Size range', (task.min_gpus || task.max_gpus) && `${num(task.min_gpus ?? task.gpus)} to ${num(task.max_gpus ?? task.gpus)} GPUs`],
     ['Host', [task.cpus && `${num(task.cpus)} cores`, task.memory_mib && mib(task.memory_mib)].filter(Boolean).join(', ')],
     ['Runs on', placeText(task)],
+    ['Kind of GPU', task.kind],
     ['Isolation', task.enforcement],
     ['Borrowed', task.borrowed],
     ['Priority', [task.priority, task.class].filter(Boolean).join(', ')],

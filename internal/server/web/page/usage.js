@@ -21,9 +21,11 @@ export function usage(root, store, at) {
   const tokens = tokenSource();
   const poller = poll(15000, () => {
     const from = new Date(Date.now() - (period.value - 1) * dayMs).toISOString().slice(0, 10);
-    return Promise.all([tokens(from), ...['tenant', 'day', 'pool'].map((by) => call(address('/v1/report', { by, from })))]);
-  }, ([keys, byTenant, byDay, byPool]) => redraw(page, lacks('GPU hours', byDay), summary(byDay), trendCard(byDay),
+    return Promise.all([tokens(from), ...['tenant', 'day', 'pool', 'kind'].map((by) => call(address('/v1/report', { by, from })))]);
+  }, ([keys, byTenant, byDay, byPool, byKind]) => redraw(page, lacks('GPU hours', byDay), summary(byDay), trendCard(byDay),
     hoursCard('GPU hours by user', 'Tenant', (row) => tenantName(row.tenant, store.self), byTenant.rows),
+    hasSeveralKinds(byKind.rows, store.pools)
+      && hoursCard('GPU hours by kind', 'Kind', (row) => [row.kind, el('small', null, ' ', tenantName(row.tenant, store.self))], byKind.rows, ['tenant']),
     lacks('Tokens', keys), tokensCard(keys, store.self),
     el('div', { class: 'halves' }, byDay.models && modelSaving(byDay.models), taskSaving(byDay)),
     byPool.rows.length > 1 && hoursCard('GPU hours by pool', 'Pool', (row) => row.pool, byPool.rows)));
@@ -75,11 +77,15 @@ function trendCard({ rows }) {
 
 function legend(entries) { return el('ul', { class: 'legend' }, Object.entries(entries).map(([kind, name]) => el('li', null, el('i', { class: `seg ${kind}` }), name))); }
 
-function hoursCard(title, name, cell, rows) {
+function hasSeveralKinds(rows, pools) {
+  return pools.some((pool) => pool.kinds) || new Set(rows.map((row) => row.kind).filter((kind) => kind !== 'unknown')).size > 1;
+}
+
+function hoursCard(title, name, cell, rows, moreKeys = []) {
   const sorted = [...rows].sort((a, b) => b.held_gpu_hours - a.held_gpu_hours);
   const total = rows.reduce((sum, row) => sum + row.held_gpu_hours, 0);
   return el('section', { class: 'card flush' }, el('div', { class: 'row cardhead' }, el('h2', null, title), legend({ held: 'allocated', idle: 'of which idle' }),
-    csvButton(`usage by ${name.toLowerCase()}`, [name.toLowerCase(), ...figures], sorted)),
+    csvButton(`usage by ${name.toLowerCase()}`, [...moreKeys, name.toLowerCase(), ...figures], sorted)),
     table(title, [
       { name, cell },
       { name: 'Share', class: 'wide', cell: (row) => bar([

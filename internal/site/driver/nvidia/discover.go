@@ -198,6 +198,7 @@ func (d *Driver) claimGPUs(ctx context.Context) error {
 	}
 	for _, c := range d.gpus {
 		if slices.ContainsFunc(d.opts.Exclude, c.matches) {
+			c.excluded = true
 			c.disabledReason = "excluded by the configuration (--exclude)"
 			c.disabledRemedy = "remove it from nvidia.exclude or --exclude, and restart gpupool"
 		}

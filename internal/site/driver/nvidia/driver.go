@@ -100,6 +100,7 @@ type card struct {
 	info              protocol.GPUInfo // zero if the GPU is absent
 	disabledReason    string           // why the GPU must not be used; empty if it may
 	disabledRemedy    string
+	excluded          bool     // by the configuration, which disabledReason then says
 	absent            bool     // NVML no longer lists it
 	staticLayout      bool     // it had only foreign MIG instances at start-up, and still has some (layout.go)
 	peers             []string // UUIDs of its NVLink peers

@@ -186,6 +186,7 @@ func (h *health) diagnose(c *card, now time.Time) (diag diagnosis, resolved bool
 	}
 
 	if c.disabledReason != "" {
+		diag.Excluded = c.excluded && diag.Action == gpu.VerdictNone
 		diag.escalate(gpu.VerdictCordon, c.disabledReason, c.disabledRemedy)
 	}
 	return diag, resolved
