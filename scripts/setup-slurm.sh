@@ -4,12 +4,15 @@
 #   bin/slurm        Debian's Slurm, munge and MariaDB, unpacked and not installed: no service starts,
 #                    and no real sbatch is on anybody's PATH
 #   bin/slurm-tools  submitit, Hydra's submitit launcher and Snakemake's Slurm executor, from PyPI
+#   bin/slurm-gpustat  slurm_gpustat, which reads the GPU types that sinfo and squeue print
 set -euo pipefail
 cd "$(dirname "$0")/.."
 mkdir -p bin
 
 PACKAGES='slurmctld slurmd slurmdbd slurm-client munge mariadb-server-core'
 TOOLS='submitit==1.5.4 hydra-core==1.3.8 hydra-submitit-launcher==1.2.0 snakemake==9.27.2 snakemake-executor-plugin-slurm==2.8.0 snakemake-executor-plugin-slurm-jobstep==0.6.1'
+# The first is installed without its requirements, of which the plotting libraries are large and unused.
+GPUSTAT='slurm_gpustat==0.0.15 numpy pandas beartype humanize tabulate humanfriendly termcolor'
 
 # download fetches the packages, and those that they need and this machine lacks, into a directory.
 download() {
@@ -50,5 +53,20 @@ need_tools() {
   fi
 }
 
+need_gpustat() {
+  local out=bin/slurm-gpustat
+  local install="$out/bin/pip install -q --disable-pip-version-check --no-compile --no-warn-conflicts"
+  [[ $(cat $out/version 2>/dev/null) != "$GPUSTAT" ]] || return 0
+  command -v python3 >/dev/null || return 0
+  echo "fetching slurm_gpustat into $out: once, 30 MB"
+  rm -rf $out
+  if python3 -m venv $out && $install ${GPUSTAT#* } && $install --no-deps ${GPUSTAT%% *}; then
+    echo "$GPUSTAT" >$out/version
+  else
+    echo "gpupool: it could not be installed, so its test is skipped." >&2
+  fi
+}
+
 need_slurm
 need_tools
+need_gpustat

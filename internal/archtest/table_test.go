@@ -56,7 +56,7 @@ var table = []row{
 	{"ray", "ray client site/program core/gpu core/work", "the Ray controller is a client of the API"},
 	{"slurm", "slurm client site/proc site/program core/work", "Slurm's commands are clients of the API"},
 
-	{"server", "server client models site journal core", "everything that one running server needs"},
+	{"server", "server slurm/gputype client models site journal core", "everything that one running server needs"},
 	{"server/accounting", "core", "adds up what was held; what a report makes of it is not its business"},
 	{"server/web", "client core/gpu core/work", "the web UI is a client of the API"},
 

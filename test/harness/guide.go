@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"strings"
+	"testing"
 	"time"
 
 	"github.com/gpupool/gpupool/internal/site/hosttest"
@@ -22,26 +23,35 @@ func (s *Server) FollowGuide(page, home string, env ...string) (failed []string)
 	if err != nil {
 		t.Fatal(err)
 	}
-	steps := guideSteps(string(guide))
-	if len(steps) < 4 {
-		t.Fatalf("only %d commands are found in the guide: are its blocks still marked?", len(steps))
-	}
 	ctx, cancel := context.WithTimeout(t.Context(), 6*time.Minute)
 	defer cancel()
-	number := regexp.MustCompile(`(?m)^\d+\n`) // Without a terminal, run -d also prints the bare task ID.
 	keepExports := fmt.Sprintf("touch %[1]q; . %[1]q; trap 'export -p >%[1]q' EXIT\n", filepath.Join(t.TempDir(), "exports"))
-	for _, step := range steps {
-		cmd := exec.CommandContext(ctx, "bash", "-c", keepExports+strings.ReplaceAll(step.command, "127.0.0.1:8470", s.Addr))
+	return FollowGuideWith(t, page, string(guide), func(_, command string) (string, error) {
+		cmd := exec.CommandContext(ctx, "bash", "-c", keepExports+strings.ReplaceAll(command, "127.0.0.1:8470", s.Addr))
 		cmd.Dir = home
 		cmd.Env = append(os.Environ(), "HOME="+home, "GPUPOOL_DATA="+s.Data, "GPUPOOL_TOKEN=", "GPUPOOL_SERVER=", "PATH="+home+":"+filepath.Dir(Binary(t))+":"+os.Getenv("PATH"))
 		cmd.Env = append(cmd.Env, env...)
 		said, err := cmd.CombinedOutput()
+		return string(said), err
+	})
+}
+
+// FollowGuideWith is FollowGuide for the text of a page whose prompts may name a user, as "ann$ " does.
+func FollowGuideWith(t testing.TB, page, text string, run func(user, command string) (string, error)) (failed []string) {
+	t.Helper()
+	steps := guideSteps(text)
+	if len(steps) < 4 {
+		t.Fatalf("only %d commands are found in the guide: are its blocks still marked?", len(steps))
+	}
+	number := regexp.MustCompile(`(?m)^\d+\n`) // Without a terminal, run -d also prints the bare task ID.
+	for _, step := range steps {
+		said, err := run(step.user, step.command)
 		if err != nil {
 			failed = append(failed, step.command)
 		}
-		t.Logf("$ %s\n%s", step.command, said)
-		said = number.ReplaceAll(said, nil)
-		if !matches(step.output, string(said)) {
+		t.Logf("%s$ %s\n%s", step.user, step.command, said)
+		said = number.ReplaceAllString(said, "")
+		if !matches(step.output, said) {
 			t.Errorf("%s, line %d: %s (%v)\nthe guide says:\n%s\nit said:\n%s", page, step.line, step.command, err, step.output, said)
 		}
 	}
@@ -50,18 +60,18 @@ func (s *Server) FollowGuide(page, home string, env ...string) (failed []string)
 
 // guideStep is a command and its expected output.
 type guideStep struct {
-	line            int
-	command, output string
+	line                  int
+	user, command, output string
 }
 
 func guideSteps(text string) (steps []guideStep) {
-	inside := false
+	inside, prompt := false, regexp.MustCompile(`^([a-z]*)\$ (.*)`)
 	for i, line := range strings.Split(text, "\n") {
-		switch cmd, is := strings.CutPrefix(line, "$ "); {
+		switch typed := prompt.FindStringSubmatch(line); {
 		case strings.HasPrefix(line, "```"):
 			inside = line == "```console run"
-		case inside && is:
-			steps = append(steps, guideStep{line: i + 1, command: cmd})
+		case inside && typed != nil:
+			steps = append(steps, guideStep{line: i + 1, user: typed[1], command: typed[2]})
 		case inside && strings.HasSuffix(steps[len(steps)-1].command, `\`):
 			steps[len(steps)-1].command += "\n" + line
 		case inside:

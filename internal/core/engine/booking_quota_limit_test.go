@@ -16,7 +16,11 @@ func newOpenBookingLab(t *testing.T) (l membersLab, booked []int, training *Task
 	l.step(l.booking("eve", 2, 90*time.Minute))
 	s := work.Spec{Tenant: "lim", Request: work.Request{GPUs: 2}}
 	s.Requeue = new(true)
+	others := []*Task{l.start("ann", 4, 0), l.start("ann", 4, 0), l.start("ann", 2, 0)} // Only the booked GPUs are left.
 	training = l.run(s, 10*time.Hour)
+	for _, t := range others {
+		l.step(Cancel{Task: t.ID})
+	}
 	l.step(l.booking("lim", 2, time.Hour))
 	return l, l.bookingOf("lim").GPUs, training
 }

@@ -72,6 +72,9 @@ func checkAgainstSnapshot(t *testing.T, e *Engine, then []byte, line int) {
 		if replayed := e.Task(t.ID); replayed != nil && t.RestartReason.Code == "" { // Format 8 and older did not store it.
 			replayed.RestartReason = work.Reason{}
 		}
+		if replayed := e.Task(t.ID); replayed != nil && t.Kind == "" { // Format 13 and older did not store it.
+			replayed.Kind = ""
+		}
 	}
 	if estimate, ok := old.taskStore.purgedUntil[anyTenant]; ok { // Format 9 and older did not store it.
 		if exact := e.PurgedUntil(""); estimate < exact {

@@ -103,6 +103,8 @@ func TestLabsDrawEverySetting(t *testing.T) {
 		"PoolElastic.RestartNotice PoolElastic.MaxPoolRestartsPerHour PoolElastic.MaxTaskRestartsPerHour",
 		// The server applies it, by changing the pool's mode.
 		"PoolElastic.Guard",
+		// These need two kinds of GPU or a group, and are drawn by newMixedLab.
+		"Pool.DefaultKind TimeLimit.Kind TimeLimit.DefaultRun Tenant.Groups",
 		// These only refuse a booking.
 		"BookingRules.MaxDuration BookingRules.MaxAdvance BookingRules.MaxPerTenant",
 	}, " "))

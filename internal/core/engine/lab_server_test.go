@@ -43,3 +43,21 @@ func TestLabSettingsCompose(t *testing.T) {
 		}
 	})
 }
+
+// TestDefaultsAreNoNewPolicy checks that default_kind and default_run give the same facts as typing their values, and
+// that a pool without them treats a user's submission like any other.
+func TestDefaultsAreNoNewPolicy(t *testing.T) {
+	t.Parallel()
+	engine.PlayTypedDefaults(t, installedPool(t))
+}
+
+func TestNoTaskOutrunsItsKindsLimit(t *testing.T) {
+	t.Parallel()
+	engine.PlayKindLimits(t, installedPool(t))
+}
+
+// TestNoTaskStartsDuringMaintenance books all GPUs beside guarantees, notebooks, parked tasks and the models' floor.
+func TestNoTaskStartsDuringMaintenance(t *testing.T) {
+	t.Parallel()
+	engine.PlayMaintenance(t, installedPool(t))
+}

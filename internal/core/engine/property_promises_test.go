@@ -29,6 +29,8 @@ type harness struct {
 
 	model     string // of the GPUs; default H100-80GB
 	slowStops bool   // processes use all of their grace period
+
+	rewrite func(Event) Event // changes each event of the test, unless nil
 }
 
 func newHarness(seed uint64, cfg Config, p mutator) *harness {
@@ -42,6 +44,9 @@ func newHarness(seed uint64, cfg Config, p mutator) *harness {
 
 // step gives an event and answers all commands that follow.
 func (m *harness) step(ev Event) work.TaskID {
+	if m.rewrite != nil {
+		ev = m.rewrite(ev)
+	}
 	out := m.e.Step(m.now, ev)
 	id := out.Task
 	if out.Err != nil && m.err == nil {

@@ -91,6 +91,8 @@ func TestTenancyDrawsEveryOption(t *testing.T) {
 		// A user cannot set these, or they have no effect without an admin's exemption.
 		"Spec.RuntimeLimitExempt Spec.TTLIsPoolDefault Spec.AdoptedWorkload Spec.BatchPods Spec.InferredGang Request.QuotaOnlyMilli Request.Indexes Request.BesideMiB Elastic.Labels",
 		"Spec.AwaitsHost Spec.NewHostGPUMiB Spec.ByOwner Spec.ByTask Spec.ByAdmin Spec.ByToken",
+		// These only select values for Request.Models and MaxRuntime, as TestDefaultsAreNoNewPolicy shows.
+		"Spec.Groups Pool.DefaultKind",
 		// These choose among hosts, models and pools, and a guarantee promises none in particular.
 		"Spec.PreferHosts Spec.AvoidHosts Request.Spread Request.Models Request.Hosts Request.NodeSet Pool.Name Pool.Hosts Pool.BorrowFrom Pool.LendGPUs Pool.ScaleOutEvery Pool.ConfigPosition Pool.Successors",
 	}, " "))

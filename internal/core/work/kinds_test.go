@@ -37,3 +37,19 @@ func TestModelNumberInEverySpelling(t *testing.T) {
 		}
 	}
 }
+
+func TestIsKind(t *testing.T) {
+	for key, kinds := range map[string]struct{ is, isnt []string }{
+		"A100-80GB":             {[]string{"A100", "a100-80gb", "80GB", "4090|A100", "*"}, []string{"", "|", "A10", "A100-40GB", "100", "-"}},
+		"GeForce-RTX-4090-24GB": {[]string{"4090", "rtx4090", "RTX 4090", "rtx_4090", "GeForce"}, []string{"409", "4090-48GB", "GeForce-4090"}},
+	} {
+		for _, kind := range slices.Concat(kinds.is, kinds.isnt) {
+			if got := IsKind(kind, key); got != slices.Contains(kinds.is, kind) {
+				t.Errorf("IsKind(%q, %s) = %t", kind, key, got)
+			}
+		}
+	}
+	if n := testing.AllocsPerRun(10, func() { IsKind("A100|rtx4090", "GeForce-RTX-4090-24GB") }); n > 0 {
+		t.Errorf("it allocates %g times, and is called in every scheduling cycle", n)
+	}
+}

@@ -94,6 +94,12 @@ func SlurmTools(t testing.TB) string {
 		"submitit, Hydra and Snakemake are not installed (scripts/setup-slurm.sh)") + "/bin"
 }
 
+// SlurmGPUStat returns the directory of a Python environment with slurm_gpustat.
+func SlurmGPUStat(t testing.TB) string {
+	t.Helper()
+	return requireInstalled(t, "slurm-gpustat", "version", "slurm_gpustat is not installed (scripts/setup-slurm.sh)")
+}
+
 // CUDA returns the directory that has NVIDIA's cuda_nvcc (ptxas) and cuda_runtime (cuda.h).
 func CUDA(t testing.TB) string {
 	t.Helper()

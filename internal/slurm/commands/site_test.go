@@ -65,6 +65,44 @@ func TestOneServer(t *testing.T) {
 	})
 }
 
+func TestOneServerWithTwoKinds(t *testing.T) {
+	const rtx = "GeForce-RTX-4090-24GB"
+	big, small := testNodes("lab", "A100-80GB", "Ampere", 1, 4, 81920), testNodes("lab", rtx, "Ada", 1, 4, 24564)
+	big.HostCPUs, small.HostCPUs, small.Hosts, small.Default = 64, 64, big.Hosts, true
+	site := apitype.SlurmSite{Pools: []string{"lab"}, Nodes: []apitype.NodeType{big, small}, Partitions: []apitype.SlurmAlias{
+		{Names: []string{"gpu-*", "big"}, Model: "A100"}, {Names: []string{"small"}, Model: "4090"},
+	}}
+	checkTranslations(t, site, map[string][]string{
+		"-n48 --gres=gpu:a100:1":             {"members=0 gpus=1:A100-80GB cpus=48 ", noWarning},
+		"--gres=gpu:rtx:1":                   {"gpus=1:" + rtx + " "},
+		"--gres=gpu:geforce:1":               {"gpus=1:" + rtx + " "},
+		"--gres=gpu:tesla:1":                 {"gpus=1:A100-80GB "},
+		"--gres=gpu:Geforce-GTX:1":           {"gpus=1:Geforce-GTX "}, // The server refuses it.
+		"--gres=gpu:geforce_rtx_4090_24gb:1": {"gpus=1:" + rtx + " "},
+		"-G1 -C rtx":                         {"gpus=1:" + rtx + " ", noWarning},
+		"-G1 -p small":                       {"gpus=1:" + rtx + " ", noWarning},
+		"-G1 -p big,small":                   {"gpus=1:A100-80GB|" + rtx + " ", noWarning},
+		"-G1 -t 0":                           {"limit=none "},
+		"-G1":                                {"gpus=1 ", "limit= "},
+		"--exclusive":                        {"gpus=4:" + rtx + " "},
+		"--exclusive -p big":                 {"gpus=4:A100-80GB "},
+		"-n2 --tres-per-task=cpu=3,gres/gpu:a100=1": {"gpus=2:A100-80GB cpus=6 ", noWarning},
+		"--tres-per-task=gres:gpu:2":                {"gpus=2 "},
+		"--tres-per-task=license/matlab=1":          {"Invalid --tres-per-task"},
+		"-G1 --oom-kill-step=1 --segment=1":         {noWarning},
+	})
+
+	partitions := gputype.PartitionsOf(site)
+	for want, kinds := range map[string][]string{"big": {"A100-80GB"}, "small": {rtx}, "": {"A100-80GB", rtx}} {
+		if got := partitions.Covering("lab", kinds); got != want {
+			t.Errorf("a job for %v is in the partition %q, want %q", kinds, got, want)
+		}
+	}
+	if site.Nodes = site.Nodes[:1]; len(gputype.PartitionsOf(site)) > 0 {
+		t.Error("a pool with one kind has more partitions than itself")
+	}
+}
+
 func TestSeveralPools(t *testing.T) {
 	site := apitype.SlurmSite{
 		Pools: []string{"main", "old"},

@@ -29,7 +29,7 @@ func translateAt(site apitype.SlurmSite, line string) string {
 	}
 	var warnings strings.Builder
 	c := &invocation{Console: &console.Console{Err: &warnings}}
-	if err := c.checkOptions(opts); err != nil {
+	if opts, err = c.settleOptions(opts); err != nil {
 		return err.Error()
 	}
 	s, err := c.newSubmission(site, opts, "job", []string{scriptArgument})

@@ -46,6 +46,7 @@ func inSandbox(t *testing.T) (inside bool) {
 	case err != nil:
 		t.Fatalf("%v\n%s", err, out)
 	}
+	t.Logf("%s", out)
 	return false
 }
 

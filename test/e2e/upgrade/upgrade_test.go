@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"maps"
+	"math"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -13,6 +14,7 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/engine"
 	"github.com/gpupool/gpupool/internal/journal/bolt"
 	"github.com/gpupool/gpupool/internal/journal/redis/redistest"
@@ -191,6 +193,43 @@ func TestLiveUpgrade(t *testing.T) {
 	for _, how := range []string{"file-stopped", "file-killed", "redis"} {
 		t.Run(how, func(t *testing.T) { upgradeLive(t, exe, filepath.Join(tree, "config.example.yaml"), how) })
 	}
+	t.Run("rules-by-kind", func(t *testing.T) { upgradeToRulesByKind(t, exe) })
+}
+
+// upgradeToRulesByKind adds a limit for a kind of GPU with the upgrade. It must spare the running job, but not the queued one.
+func upgradeToRulesByKind(t *testing.T, exe string) {
+	dir := t.TempDir()
+	config := filepath.Join(dir, "config.yaml")
+	start := func(exe, pool string) *installation {
+		harness.Must(t, os.WriteFile(config, []byte("process: {fence: false}\npools: ["+pool+"]\n"), 0o600))
+		in := newInstallation(t, dir, "--config", config)
+		in.serve(exe)
+		return in
+	}
+	old := start(exe, "{name: default}")
+	old.call("PUT /v1/tenants/ann", "{}", "")
+	old.waitState(old.submit("true", `"gpus":"1"`), "succeeded")
+	running, queued := old.submit("exec sleep 600", `"gpus":"3"`), old.submit("exec sleep 600", `"gpus":"1","hold":true`)
+	old.waitState(running, "running")
+	old.StopWith(syscall.SIGTERM)
+
+	in := start(harness.Binary(t), "{name: default, default_kind: H100, time_limits: [{kind: H100, max_run: 1s}]}")
+	in.call("POST /v1/tasks/"+queued+"/release", "", "")
+	in.waitState(queued, "failed")
+	if task := leaves(t, in.call("GET /v1/tasks/"+running, "", "")); task[".state"] != "running" || task[".kind"] != "H100-80GB" {
+		t.Errorf("the earlier release's job is %s on the kind %q", task[".state"], task[".kind"])
+	}
+	orFatal(in.command("cancel", "--wait", running))(t)
+	var report apitype.Report
+	harness.Must(t, json.Unmarshal([]byte(in.call("GET /v1/report?by=kind", "", "")), &report))
+	rest := report.Total.HeldHours
+	for _, row := range report.Rows {
+		rest -= row.HeldHours
+	}
+	if len(report.Rows) == 0 || report.Rows[0].Kind != "H100-80GB" || math.Abs(rest) > 1e-5 {
+		t.Errorf("the kinds miss %g of the hours: %+v", rest, report)
+	}
+	t.Log(orFatal(in.command("report", "--by", "kind", "-o", "csv"))(t))
 }
 
 func upgradeLive(t *testing.T, exe, config, how string) {
