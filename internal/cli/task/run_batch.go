@@ -124,7 +124,7 @@ func digestScript(path string) (sum string, isScript bool) {
 // timeLimitValue is the flag value of a time limit. It also accepts Slurm's formats.
 type timeLimitValue struct {
 	pflag.Value
-	changes bool // it changes a limit: a leading + adds to it, and no limit must be spelled out
+	changes bool // it changes a limit: a leading + adds to it, and an empty value lifts it
 }
 
 func wrapTimeLimitFlag(c *cobra.Command, changes bool) {
@@ -136,11 +136,10 @@ func wrapTimeLimitFlag(c *cobra.Command, changes bool) {
 func (v timeLimitValue) Set(text string) error {
 	d, err := work.ParseTimeLimit(text)
 	switch {
-	case text == "" || cmdenv.IsUnlimited(text):
-		if v.changes {
-			return v.Value.Set("none")
-		}
+	case text == "" && !v.changes: // The pool's default applies.
 		return v.Value.Set("")
+	case text == "" || cmdenv.IsUnlimited(text):
+		return v.Value.Set("none")
 	case err != nil || d == 0:
 		return errors.New("expected " + work.TimeLimitForms)
 	case v.changes && strings.HasPrefix(strings.TrimSpace(text), "+"):

@@ -94,7 +94,7 @@ func (d *fixture) actOnMixedHost(r *rand.Rand) {
 		d.do(engine.Requeue{Task: task.ID, By: "ann"})
 	case n < 7 && task.IsParked():
 		d.do(engine.Wake{Task: task.ID, By: "ann"})
-	case n < 7 && task.IsRunning() && task.Spec.Request.Members == 0:
+	case n < 7 && task.IsRunning() && task.Spec.Request.Members == 0 && task.Spec.Request.GPUs > 0:
 		d.do(engine.Park{Task: task.ID, By: "ann"})
 	default:
 		d.do(engine.Cancel{Task: task.ID, By: "ann"})
@@ -115,6 +115,7 @@ func TestEarlierHoursHaveNoKind(t *testing.T) {
 	d.restore(regexp.MustCompile(`"kinds":\{`).ReplaceAll(snapshot, []byte(`"not in format 13":{`)))
 	d.after(2 * time.Hour).do(engine.Cancel{Task: second})
 	d.do(engine.RemoveTenant{Name: "a"})
+	d.do(engine.SetTenant{Tenant: work.Tenant{Name: "a"}})
 	d.restart()
 	if diff := cmp.Diff(map[string]int64{"a (removed) unknown": hour, "a (removed) T4": 2 * hour}, d.heldByKind()); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)

@@ -199,7 +199,7 @@ func TestLabGroupsFollowTheUserDatabase(t *testing.T) {
 	m.root("groupdel students")
 	m.wantFailure("sam", longJob, refusal)
 
-	m.says("root", "gpupool tenants remove sam; gpupool report --by kind", `sam \(removed\) +GeForce`)
+	m.says("root", "gpupool tenants remove sam && gpupool tenants create sam >/dev/null && gpupool report --by kind", `sam \(removed\) +GeForce`)
 }
 
 func TestSlurmGPUStat(t *testing.T) {
@@ -218,5 +218,6 @@ func TestSlurmGPUStat(t *testing.T) {
 	m.mustRun("sam", "sbatch -p big --gres=gpu:1"+sleep+" && sbatch --gres=gpu:2"+sleep+" && sbatch -p big --gres=gpu:1"+sleep) // The last one waits.
 	harness.Until(t.Context(), t, "four jobs run", func() bool { return m.root("squeue -h -t R | wc -l") == "4\n" })
 	m.says("root", venv+"/bin/python "+venv+"/bin/slurm_gpustat --color 0",
-		`total of 8 gpus`, `(?m)^ann .*total: 3 .*a100_80gb: 2`, `(?m)^ann .*4090_24gb: 1`, `(?m)^sam .*total: 3 .*a100_80gb: 1`, `(?m)^sam .*4090_24gb: 2`, `2 gpus available`)
+		`total +8 +8 +2\n`, `a100_80gb +4 +4 +1\n`, `geforce_rtx_4090_24gb +4 +4 +1\n`,
+		`ann +3 +a100_80gb: 2, geforce_rtx_4090_24gb: 1\n`, `sam +3 +a100_80gb: 1, geforce_rtx_4090_24gb: 2\n`)
 }
