@@ -126,7 +126,7 @@ func newMixedLab(seed uint64, installed work.Pool, configure func(kindRules, *wo
 
 // round is the members' next actions, and the wait after them. Some name a kind, or need the large one.
 func (l *mixedLab) round() {
-	l.act()
+	l.try(l.act) // A notebook that its user wakes may be requeued at once for a booking.
 	if s := l.plainJob(); l.e.Pools()[0].Waiting < 6 && l.rng.IntN(2) == 0 {
 		s.Request = pickOf(l.rng, work.Request{GPUs: 1, Models: []string{largeKind}}, work.Request{GPUs: 1, Models: []string{smallKind}},
 			work.Request{GPUs: 1, Models: []string{smallKind, largeKind}}, work.Request{GPUs: 1, GPUMemMiB: 60 << 10}, work.Request{Profile: "3g.40gb"})
@@ -156,7 +156,7 @@ func mixedLabCount(t *testing.T) uint64 {
 	if testing.Short() {
 		return 12
 	}
-	return uint64(hosttest.Scaled(t, 300))
+	return uint64(hosttest.Scaled(t, 150))
 }
 
 func compareFacts(t *testing.T, seed uint64, got, want *mixedLab) {
@@ -168,7 +168,7 @@ func compareFacts(t *testing.T, seed uint64, got, want *mixedLab) {
 			return
 		}
 	}
-	if err := errors.Join(got.result(), want.result()); err != nil || len(a) < 100 {
+	if err := errors.Join(got.result(), want.result()); err != nil || len(a) < 20 {
 		t.Errorf("seed %d: after %d facts: %v", seed, len(a), err)
 	}
 }

@@ -58,7 +58,9 @@ func (ad *admission) possibleKinds(p *pool, s work.Spec) []string {
 	named := s.Request.Models
 	return slices.DeleteFunc(ad.cluster.Kinds(p.Name), func(kind string) bool {
 		s.Request.Models = []string{kind}
-		return len(named) > 0 && !slices.Contains(named, kind) ||
+		// A static pool rounds a MIG profile up to any whole GPU, but its mode may change while the task waits.
+		lacksProfile := s.Request.Profile != "" && !ad.cluster.Feasible(p.Name, dynamicRequest(&s, s.Request), false /* onlyUsable */)
+		return len(named) > 0 && !slices.Contains(named, kind) || lacksProfile ||
 			ad.checkFeasible(&s) != nil || ad.checkQuota(p, &s) != nil || ad.placer.checkPinned(p, ad.placer.sparingModels(p, &s)) != nil
 	})
 }

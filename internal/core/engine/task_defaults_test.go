@@ -106,6 +106,14 @@ func TestPlainJobNeverOverflowsAndIsToldOfTheFreeKind(t *testing.T) {
 	}
 }
 
+func TestStaticPoolGivesAProfileAKindThatHasIt(t *testing.T) {
+	l := newRulesLab(t)
+	l.changePool(func(p *work.Pool) { p.Mode = work.Static })
+	if job := l.e.Task(l.submit(work.Spec{Tenant: "ann", Request: work.Request{Profile: "3g.40gb"}}, time.Hour)); job.Kind != "H100-80GB" {
+		t.Errorf("a request for 40GB runs on %q", job.Kind)
+	}
+}
+
 func TestRefusalNamesTheKindOfItsLimit(t *testing.T) {
 	s := onKinds("eve", 1, "T4", "H100-80GB")
 	s.MaxRuntime = 9 * time.Hour
