@@ -18,7 +18,8 @@ func TestMemberOfADirectorysGroups(t *testing.T) {
 	}
 	install("id", "echo 70000 70001")
 	install("getent", `case $3 in ldap-own) echo "$3:*:70000:";; ldap-students) echo "$3:*:70001:";; ldap-staff) echo "$3:*:70002:";; *) exit 2;; esac`)
-	sam := Account{Name: "sam", GID: 70000}
+	var sam Account
+	sam.Name, sam.GID = "sam", 70000
 	got, err := MemberOf(sam, []string{"ldap-own", "ldap-students", "ldap-staff", "ldap-unreachable"})
 	if want := map[string]bool{"ldap-own": true, "ldap-students": true, "ldap-staff": false}; !maps.Equal(got, want) || err == nil {
 		t.Errorf("got %v and the error %v, want %v and an error", got, err, want)
