@@ -89,7 +89,7 @@ func (g *groupLookups) await(ctx context.Context, tenant string, lookUp func()) 
 	g.mu.Unlock()
 	select {
 	case <-waiting.Done():
-		return waiting.Err() == context.Canceled //nolint:errorlint // Err returns it unwrapped.
+		return waiting.Err() == context.Canceled
 	case <-ctx.Done():
 		return false
 	}

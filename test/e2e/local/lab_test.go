@@ -36,7 +36,7 @@ func newLabMachine(t *testing.T) labMachine {
 	_, env := harness.MockGPUs(t, "gpu 4 A100-80GB", "gpu 4 RTX-4090")
 	lib := hosttest.BuildMock(t, "nvml")
 	m := labMachine{env: strings.ReplaceAll(strings.Join(env, " "), lib, keepVisible(t, lib))}
-	guide, err := os.ReadFile(filepath.Join(hosttest.RepoRoot(t), "docs/lab.md"))
+	guide, err := os.ReadFile(filepath.Join(hosttest.RepoRoot(t), "docs", "lab.md"))
 	harness.Must(t, err)
 	m.guide, m.machine = string(guide), newMachine(t, "ann", "bob", "sam")
 	m.root("groupadd --force students && gpasswd --members sam students")
