@@ -43,8 +43,8 @@ func (g *groupLookups) setPools(pools []work.Pool) {
 	}
 }
 
-// namedIn lists the groups that the pools or some files name, even in a refused entry. A file may be nil.
-func (g *groupLookups) namedIn(files ...*config.Config) (names []string) {
+// namedIn lists the groups that the pools or a file's tenants name, even in a refused entry.
+func (g *groupLookups) namedIn(c *config.Config) (names []string) {
 	add := func(name string) {
 		if work.IsGroup(name) && !slices.Contains(names, name) {
 			names = append(names, name)
@@ -55,13 +55,11 @@ func (g *groupLookups) namedIn(files ...*config.Config) (names []string) {
 	for _, name := range g.ofPools {
 		add(name)
 	}
-	for _, c := range slices.DeleteFunc(files, func(c *config.Config) bool { return c == nil }) {
-		for i := range c.Tenants {
-			add(c.Tenants[i].Name)
-		}
-		for _, r := range c.Refused {
-			add(r.Name)
-		}
+	for i := range c.Tenants {
+		add(c.Tenants[i].Name)
+	}
+	for _, r := range c.Refused {
+		add(r.Name)
 	}
 	slices.Sort(names)
 	return names
@@ -109,15 +107,28 @@ func (g *groupLookups) isNewProblem(tenant, problem string) bool {
 	return problem != "" && problem != old
 }
 
-// refreshGroups looks up a tenant's groups, among those of the configuration and of next, which may be nil. It reports
-// false if it did not wait for the answer. A late one is still applied.
-func (s *Server) refreshGroups(ctx context.Context, l *loop.Loop, name string, next *config.Config) (answered bool) {
-	t, exists := l.Auth().Tenants[name]
-	if !exists || name == work.ModelsTenant || l.IsFollower() {
-		return true
+// requireGroups is refreshGroups before a submission or a booking. It fails for a tenant that has no last known groups,
+// because a group's limits would not apply to it.
+func (s *Server) requireGroups(ctx context.Context, l *loop.Loop, name string) error {
+	s.refreshGroups(ctx, l, name)
+	if t, ok := tenantToLookUp(l, name); ok && len(t.CheckedGroups) == 0 && len(s.groups.namedIn(s.latestConfig())) > 0 {
+		return work.Unavailablef("the limits of tenant %s depend on its Unix groups, which could not be looked up yet: "+
+			"try again, or ask an admin to check the user database (id %[1]s)", name)
 	}
-	named := s.groups.namedIn(s.latestConfig(), next)
-	if len(named)+len(t.Groups) == 0 {
+	return nil
+}
+
+func tenantToLookUp(l *loop.Loop, name string) (work.Tenant, bool) {
+	t, exists := l.Auth().Tenants[name]
+	return t, exists && name != work.ModelsTenant && !l.IsFollower()
+}
+
+// refreshGroups looks up a tenant's groups, among those of the configuration. It reports false if it did not wait for
+// the answer. A late one is still applied.
+func (s *Server) refreshGroups(ctx context.Context, l *loop.Loop, name string) (answered bool) {
+	t, ok := tenantToLookUp(l, name)
+	named := s.groups.namedIn(s.latestConfig())
+	if !ok || len(named)+len(t.CheckedGroups)+len(t.Groups) == 0 {
 		return true
 	}
 	warn := func(problem string) {
@@ -130,15 +141,16 @@ func (s *Server) refreshGroups(ctx context.Context, l *loop.Loop, name string, n
 		if _, unnamedIsBad := s.latestConfig().Refused.In("tenants")[""]; unnamedIsBad {
 			named = slices.Compact(slices.Sorted(slices.Values(slices.Concat(named, t.Groups))))
 		}
-		groups, problem := lookUpGroups(t, named)
+		groups, checked, problem := lookUpGroups(t, named)
 		warn(problem)
-		if slices.Equal(groups, t.Groups) {
+		if slices.Equal(groups, t.Groups) && slices.Equal(checked, t.CheckedGroups) {
 			return
 		}
 		s.groups.applying.Lock()
 		defer s.groups.applying.Unlock()
-		change := engine.SetGroups{Tenant: name, Owner: t.Owner, Groups: groups, File: s.tenantsOfFile()}
-		if s.administer(context.WithoutCancel(ctx), l, change) == nil { // It fails only if this server no longer leads.
+		change := engine.SetGroups{Tenant: name, Owner: t.Owner, Groups: groups, Checked: checked, File: s.tenantsOfFile()}
+		err := s.administer(context.WithoutCancel(ctx), l, change) // It fails only if this server no longer leads.
+		if err == nil && !slices.Equal(groups, t.Groups) {
 			s.opts.Log.Info("a tenant's groups have changed", "tenant", name, "groups", groups)
 		}
 	})
@@ -149,12 +161,12 @@ func (s *Server) refreshGroups(ctx context.Context, l *loop.Loop, name string, n
 }
 
 // refreshAllGroups is refreshGroups for every tenant. It waits no longer than for one, and gives up on a user database that hangs.
-func (s *Server) refreshAllGroups(ctx context.Context, l *loop.Loop, next *config.Config) {
+func (s *Server) refreshAllGroups(ctx context.Context, l *loop.Loop) {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
 		for _, name := range slices.Sorted(maps.Keys(l.Auth().Tenants)) {
-			if !s.refreshGroups(ctx, l, name, next) {
+			if !s.refreshGroups(ctx, l, name) {
 				return
 			}
 		}
@@ -166,19 +178,20 @@ func (s *Server) refreshAllGroups(ctx context.Context, l *loop.Loop, next *confi
 }
 
 // lookUpGroups returns those of the named groups that a tenant's user is in. Where it cannot tell, the tenant stays as it was.
-func lookUpGroups(t work.Tenant, named []string) (groups []string, problem string) {
+// A group that cannot be found counts as checked, or a misspelt one would stop every new user.
+func lookUpGroups(t work.Tenant, named []string) (groups, checked []string, problem string) {
 	var account people.Account
 	var err error
 	uid, hasUser := auth.UIDOfOwner(t.Owner)
 	switch {
 	case len(named) == 0 || t.Owner != "" && !hasUser: // A tenant that a whole group owns is in no group itself.
-		return nil, ""
+		return nil, named, ""
 	case hasUser:
 		account, err = people.ByID(uid)
 	default: // An admin has created it, and it will belong to the user of its name, if there is one.
 		account, err = people.Parse(t.Name)
 	}
-	isMember := map[string]bool{}
+	var isMember map[string]bool // nil if the user, or the list of its groups, cannot be found
 	if err == nil {
 		unixNames := make([]string, len(named))
 		for i, name := range named {
@@ -186,7 +199,7 @@ func lookUpGroups(t work.Tenant, named []string) (groups []string, problem strin
 		}
 		isMember, err = people.MemberOf(account, unixNames)
 	} else if !hasUser && len(t.Groups) == 0 {
-		return nil, "" // It is a team with tokens.
+		return nil, named, "" // It is a team with tokens.
 	}
 	for _, name := range named {
 		if is, known := isMember[strings.TrimPrefix(name, work.GroupPrefix)]; is || !known && slices.Contains(t.Groups, name) {
@@ -196,5 +209,8 @@ func lookUpGroups(t work.Tenant, named []string) (groups []string, problem strin
 	if err != nil {
 		problem = err.Error()
 	}
-	return groups, problem
+	if isMember == nil {
+		return groups, t.CheckedGroups, problem
+	}
+	return groups, named, problem
 }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/server/auth"
 )
 
 func TestHangingGroupLookupDelaysOnlyOneRequest(t *testing.T) {
@@ -33,12 +34,28 @@ func TestHangingGroupLookupDelaysOnlyOneRequest(t *testing.T) {
 func TestFailedLookupKeepsTheGroups(t *testing.T) {
 	named := []string{"@no-such-group", "@no-such-staff"}
 	for _, name := range []string{"root", "no-such-user"} {
-		groups, problem := lookUpGroups(work.Tenant{Name: name, Groups: []string{"@dropped", "@no-such-group"}}, named)
+		groups, _, problem := lookUpGroups(work.Tenant{Name: name, Groups: []string{"@dropped", "@no-such-group"}}, named)
 		if !slices.Equal(groups, named[:1]) || problem == "" {
 			t.Errorf("%s is in %v, and the log would say %q", name, groups, problem)
 		}
 	}
-	if groups, problem := lookUpGroups(work.Tenant{Name: "a-team-with-tokens"}, named); groups != nil || problem != "" {
+	if groups, _, problem := lookUpGroups(work.Tenant{Name: "a-team-with-tokens"}, named); groups != nil || problem != "" {
 		t.Errorf("a tenant without a user is in %v: %s", groups, problem)
+	}
+}
+
+func TestOnlyAnAnswerMakesGroupsKnown(t *testing.T) {
+	named := []string{"@no-such-group"}
+	for _, c := range []struct {
+		tenant  work.Tenant
+		isKnown bool
+	}{
+		{work.Tenant{Name: "root", Owner: auth.OwnerOf(0)}, true},
+		{work.Tenant{Name: "a-team-with-tokens"}, true},
+		{work.Tenant{Name: "unreachable", Owner: auth.OwnerOf(4000000123)}, false},
+	} {
+		if _, checked, _ := lookUpGroups(c.tenant, named); slices.Equal(checked, named) != c.isKnown {
+			t.Errorf("for %s, the groups %v count as checked", c.tenant.Name, checked)
+		}
 	}
 }

@@ -48,7 +48,6 @@ func (s *Server) startServices(ctx context.Context, l *loop.Loop) error {
 		return err
 	}
 	awaitInventory(ctx, l)
-	s.refreshAllGroups(ctx, l, s.latestConfig())
 	if err := s.configureTenants(ctx, l); err != nil { // Not fatal: keep the old quotas.
 		s.opts.Log.Error("the tenants of the configuration file were not applied; they are tried again when it is reloaded", "err", err)
 	}

@@ -43,7 +43,6 @@ func (s *Server) apply(ctx context.Context, c config.Config) error {
 	if err != nil {
 		return err
 	}
-	s.refreshAllGroups(ctx, models.Loop, &c) // First, so that members go straight from their old quotas to the new ones.
 	old := s.reloaded.Swap(&c)
 	if err := s.configureTenants(ctx, models.Loop); err != nil && !models.Loop.IsFollower() {
 		s.reloaded.Store(old)
@@ -78,10 +77,7 @@ func (s *Server) reportConfig(c config.Config) {
 
 // configureTenants applies the tenants of the most recently loaded configuration file.
 func (s *Server) configureTenants(ctx context.Context, l *loop.Loop) error {
-	s.groups.applying.Lock()
-	defer s.groups.applying.Unlock()
-	file := s.tenantsOfFile()
-	tenants := file.Tenants
+	tenants := s.latestConfig().WorkTenants()
 	for _, warning := range api.QuotaWarnings(l, tenants) {
 		s.opts.Log.Warn(warning)
 	}
@@ -94,10 +90,14 @@ func (s *Server) configureTenants(ctx context.Context, l *loop.Loop) error {
 		}
 	}
 	before := l.Auth().Tenants
-	if err := s.administer(ctx, l, file); err != nil {
+	s.groups.applying.Lock()
+	err := s.administer(ctx, l, s.tenantsOfFile())
+	s.groups.applying.Unlock()
+	if err != nil {
 		return err
 	}
-	go s.logUnmatched(l) // The user database may hang.
+	s.refreshAllGroups(ctx, l) // Until then, those who may be in a new group have kept their quotas.
+	go s.logUnmatched(l)       // The user database may hang.
 	if warning := api.MissedByDefaults(l); warning != "" {
 		s.opts.Log.Warn(warning)
 	}

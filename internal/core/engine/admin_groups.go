@@ -11,42 +11,50 @@ import (
 
 // SetGroups replaces a tenant's groups, and gives it the quotas that the configuration has for them.
 type SetGroups struct {
-	Tenant string
-	Owner  string // of the tenant when its groups were looked up; nothing changes if it has another now
-	Groups []string
-	File   ConfigureTenants
+	Tenant  string
+	Owner   string // of the tenant when its groups were looked up; nothing changes if it has another now
+	Groups  []string
+	Checked []string // see work.Tenant.CheckedGroups
+	File    ConfigureTenants
 }
 
 func (ev SetGroups) apply(e *Engine) { e.admin.setGroups(ev) }
 
 func (am *admin) setGroups(ev SetGroups) {
 	old := am.quota.Tenant(ev.Tenant)
-	if old == nil || old.Owner != ev.Owner || slices.Equal(old.Groups, ev.Groups) {
+	if old == nil || old.Owner != ev.Owner || slices.Equal(old.Groups, ev.Groups) && slices.Equal(old.CheckedGroups, ev.Checked) {
 		return
 	}
 	t := *old
-	t.Groups = slices.Clone(ev.Groups)
+	t.Groups, t.CheckedGroups = slices.Clone(ev.Groups), slices.Clone(ev.Checked)
 	am.emit(TenantSet{Tenant: t, KeepTokens: true})
-	if t.Source != work.FromConfig && !am.followGroups(t, ev.File) && t.Source == work.FromGroup {
-		am.followDefaults(t, ev.File.UserLimitGPUs)
+	if t.Source != work.FromConfig {
+		am.followFile(t, ev.File)
 	}
 }
 
-// followGroups gives a tenant that the file does not list the quotas of its first group there. It reports false if the
-// tenant has no such group. While a bad entry may be the one that gave it its quotas, it keeps them.
-func (am *admin) followGroups(old work.Tenant, file ConfigureTenants) bool {
-	switch {
-	case old.Source == work.FromConfig && file.refuses(old.Name):
-		return false
-	case old.Source == work.FromGroup && (file.refuses(old.Name) || slices.ContainsFunc(old.Groups, file.refuses)):
-		return true
+// followFile gives a tenant that the file does not list the quotas of its first group there, or else the defaults, unless
+// it has its own. While its group is not known, or a bad entry may be the one that gave it its quotas, it keeps them.
+func (am *admin) followFile(old work.Tenant, file ConfigureTenants) {
+	if old.Source.IsInFile() && file.refuses(old.Name) || old.Source == work.FromGroup && slices.ContainsFunc(old.Groups, file.refuses) {
+		return
 	}
 	for _, entry := range file.Tenants {
-		if slices.Contains(old.Groups, entry.Name) {
+		switch {
+		case !work.IsGroup(entry.Name) || old.Name == work.ModelsTenant:
+		case slices.Contains(old.Groups, entry.Name):
 			entry.Name, entry.Owner, entry.Source = old.Name, old.Owner, work.FromGroup
 			am.storeTenant(entry)
-			return true
+			return
+		case !slices.Contains(old.CheckedGroups, entry.Name):
+			if old.Source == work.FromConfig { // Its own entry is gone, so it can be removed, and the next lookup decides.
+				old.Source, old.Namespaces = work.FromGroup, nil
+				am.storeTenant(old)
+			}
+			return
 		}
 	}
-	return false
+	if old.Source.IsInFile() || old.Source == work.FromDefaults {
+		am.followDefaults(old, file.UserLimitGPUs)
+	}
 }

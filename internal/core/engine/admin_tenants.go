@@ -46,13 +46,9 @@ func (am *admin) configureTenants(ev ConfigureTenants) error {
 		am.emit(DefaultsSet{Defaults: defaults})
 	}
 
-	// Apply the current defaults to the tenants that were dropped from the configuration, now or earlier.
 	for _, old := range am.quota.Tenants() {
-		if listed[old.Name] || am.followGroups(old, ev) {
-			continue
-		}
-		if dropped := old.Source.IsInFile() && !kept(old.Name); dropped || old.Source == work.FromDefaults {
-			am.followDefaults(old, ev.UserLimitGPUs)
+		if !listed[old.Name] {
+			am.followFile(old, ev)
 		}
 	}
 	for _, t := range named {
@@ -164,7 +160,10 @@ func (am *admin) validateTenant(t work.Tenant) error {
 }
 
 func (am *admin) errConfigured(tenant string) error {
-	if t := am.quota.Tenant(tenant); t.Source == work.FromGroup {
+	switch t := am.quota.Tenant(tenant); {
+	case t.Source == work.FromGroup && len(t.Groups) == 0:
+		return work.Conflictf("tenant %s keeps its quota until its Unix groups can be looked up: the server's log says why they cannot", tenant)
+	case t.Source == work.FromGroup:
 		return work.Conflictf("tenant %s has the quota of a group (it is in %s), and only an entry with its own name overrides that: %s",
 			tenant, strings.Join(t.Groups, ", "), am.howToEditTenants())
 	}
@@ -181,7 +180,10 @@ func (am *admin) howToEditTenants() string {
 func (am *admin) storeTenant(t work.Tenant) {
 	t.Created = am.now
 	if old := am.quota.Tenant(t.Name); old != nil {
-		t.Created, t.Groups = old.Created, old.Groups
+		t.Created, t.Groups, t.CheckedGroups = old.Created, old.Groups, old.CheckedGroups
+		if t.Owner != old.Owner { // Its user may not have existed at the last lookup.
+			t.CheckedGroups = nil
+		}
 		if sameTenant(*old, t) {
 			return
 		}

@@ -104,7 +104,7 @@ func TestLabsDrawEverySetting(t *testing.T) {
 		// The server applies it, by changing the pool's mode.
 		"PoolElastic.Guard",
 		// These need two kinds of GPU or a group, and are drawn by newMixedLab.
-		"Pool.DefaultKind TimeLimit.Kind TimeLimit.DefaultRun Tenant.Groups",
+		"Pool.DefaultKind TimeLimit.Kind TimeLimit.DefaultRun Tenant.Groups Tenant.CheckedGroups",
 		// These only refuse a booking.
 		"BookingRules.MaxDuration BookingRules.MaxAdvance BookingRules.MaxPerTenant",
 	}, " "))

@@ -200,7 +200,9 @@ func TestQuotaOfAGroup(t *testing.T) {
 			t.Errorf("%s: %s has a limit of %g, want %g", when, tenant, got, want)
 		}
 	}
-	join := func(tenant string, groups ...string) { l.step(SetGroups{Tenant: tenant, Groups: groups, File: file}) }
+	join := func(tenant string, groups ...string) {
+		l.step(SetGroups{Tenant: tenant, Groups: groups, Checked: []string{"@staff", "@students"}, File: file})
+	}
 	join("ann", "@students")
 	expect("an entry by name wins", "ann", 4)
 	join("bob", "@students", "@staff")
@@ -223,6 +225,22 @@ func TestQuotaOfAGroup(t *testing.T) {
 	if l.e.quota.Tenant("@students") != nil {
 		t.Error("the group has become a tenant")
 	}
+}
+
+// An admin replaces two entries by name with one for a group, while the user database is down.
+func TestQuotaStaysUntilTheGroupsAreKnown(t *testing.T) {
+	l, students := newTwoKindsLab(t), []string{"@students"}
+	l.step(ConfigureTenants{Tenants: []work.Tenant{{Name: "bob", LimitGPUs: 1}, {Name: "eve", LimitGPUs: 1}}})
+	file := ConfigureTenants{Tenants: []work.Tenant{{Name: "@students", LimitGPUs: 1}}}
+	l.start("bob", 1, 0)
+	l.start("eve", 1, 0)
+	ofBob, ofEve := l.start("bob", 1, 0), l.start("eve", 1, 0)
+	l.step(file)
+	l.after(time.Minute, "queued queued", ofBob, ofEve)
+	l.refuses(ResetQuota{Tenant: "bob"}, "until its Unix groups can be looked up")
+	l.step(SetGroups{Tenant: "eve", Groups: students, Checked: students, File: file})
+	l.step(SetGroups{Tenant: "bob", Checked: students, File: file})
+	l.after(time.Minute, "running queued", ofBob, ofEve)
 }
 
 func TestBorrowerOfOneKindIsWarned(t *testing.T) {

@@ -18,6 +18,8 @@ type Tenant struct {
 
 	// Groups are the Unix groups of its user that the configuration names, such as "@students", as last looked up.
 	Groups []string `json:"groups,omitempty"`
+	// CheckedGroups are those that the last answered lookup asked about. Of any other, it is not known whether its user is in it.
+	CheckedGroups []string `json:"checked_groups,omitempty"`
 
 	// ZeroGuarantee says that an admin set the guarantee of ModelsTenant to 0, which turns the default floor off.
 	ZeroGuarantee bool `json:"zero_guarantee,omitempty"`

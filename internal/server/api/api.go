@@ -75,15 +75,19 @@ type Config struct {
 	HasDefaultImage bool                   // tasks that name no image run in a container too
 	CheckWebhook    func(url string) error // rejects webhook URLs that are not allowed
 
-	Models          *serving.Serving                         // the model gateway
-	Files           *retention.Files                         // of tasks
-	CheckDisk       func(isAdmin bool) error                 // fails while the data directory's disk is nearly full
-	ReleaseShell    func(tenant, shell string)               // releases the stored environment of a rejected submission
-	CanRunAsUsers   bool                                     // tasks can run as users of this machine
-	PerGPU          work.Request                             // default CPU and memory per GPU
-	RefusedTenants  func() map[string]error                  // the bad entries of the configuration file, by name; optional
-	RefreshGroups   func(ctx context.Context, tenant string) // looks up the Unix groups of a tenant's user again; optional
-	UserTenantLimit float64                                  // GPU limit of tenants created for local users; 0 is unlimited
+	Models          *serving.Serving           // the model gateway
+	Files           *retention.Files           // of tasks
+	CheckDisk       func(isAdmin bool) error   // fails while the data directory's disk is nearly full
+	ReleaseShell    func(tenant, shell string) // releases the stored environment of a rejected submission
+	CanRunAsUsers   bool                       // tasks can run as users of this machine
+	PerGPU          work.Request               // default CPU and memory per GPU
+	RefusedTenants  func() map[string]error    // the bad entries of the configuration file, by name; optional
+	UserTenantLimit float64                    // GPU limit of tenants created for local users; 0 is unlimited
+
+	// RefreshGroups looks up the Unix groups of a tenant's user again. RequireGroups also fails if they have never been
+	// known. Both are optional.
+	RefreshGroups func(ctx context.Context, tenant string)
+	RequireGroups func(ctx context.Context, tenant string) error
 }
 
 // Verifier checks tokens from an external issuer.
@@ -118,6 +122,9 @@ func New(cfg Config) http.Handler {
 	}
 	if cfg.RefreshGroups == nil {
 		cfg.RefreshGroups = func(context.Context, string) {}
+	}
+	if cfg.RequireGroups == nil {
+		cfg.RequireGroups = func(context.Context, string) error { return nil }
 	}
 	mux := http.NewServeMux()
 	s := &server{Config: cfg, api: humago.New(mux, humaConfig()), limits: newLimiter(cfg.Limits)}

@@ -53,6 +53,9 @@ func (s *taskAPI) rerunTask(ctx context.Context, in *struct {
 	if err := s.checkAdmission(callerFrom(ctx), &ev.Spec); err != nil {
 		return nil, err
 	}
+	if err := s.RequireGroups(ctx, ev.Spec.Tenant); err != nil {
+		return nil, err
+	}
 	out := apitype.Rerun{
 		Of:   query.IDs(ev.Replaces), // the ended tasks that are rerun
 		Left: ev.Omitted,             // how many tasks of the array did not fit into this rerun

@@ -192,6 +192,8 @@ func TestLabGroupsFollowTheUserDatabase(t *testing.T) {
 		m.wantFailure("sam", longJob, refusal)
 		m.wantFailure("sam", "gpupool run --gpus 2:A100 true", "limit")
 		m.mustRun("sam", "gpupool run true")
+		m.mustRun("bob", longJob)
+		m.wantFailure("ann", "gpupool book 1 --from 100h --for 1h", "could not be looked up yet") // She is new.
 		m.awaitLog(logged)
 		m.root("rm /usr/local/bin/id")
 	}
