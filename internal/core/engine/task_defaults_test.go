@@ -257,6 +257,20 @@ func TestBorrowerOfOneKindIsWarned(t *testing.T) {
 	}
 }
 
+func TestBorrowerIsWarnedWhileTheOwnerUsesAnotherKind(t *testing.T) {
+	l := newTwoKindsLab(t)
+	l.step(SetTenant{work.Tenant{Name: "ann", GuaranteeGPUs: 2}})
+	l.run(onKinds("ann", 2, "T4"), time.Hour)
+	job := l.run(onKinds("bob", 2, "H100-80GB"), 100*time.Hour)
+	warning := l.e.DescribeBorrowing(job)
+	l.after(2*time.Hour, "running", job)
+	owners := l.run(onKinds("ann", 2, "H100-80GB"), 10*time.Hour)
+	l.after(time.Hour, "queued running", job, owners)
+	if warning == "" {
+		t.Error("Bob's job was preempted, and had not been warned at its start")
+	}
+}
+
 func TestPlainBookingGetsTheDefaultKind(t *testing.T) {
 	l := newRulesLab(t)
 	l.changePool(func(p *work.Pool) { p.DefaultKind = "H100" })

@@ -103,14 +103,14 @@ func (q *Ledger) UnusedGuarantees() (milli int) {
 	return milli
 }
 
-// UnusedGuaranteesOn is the part of UnusedGuarantees that tenants could claim on the GPU model with this key. A guarantee
-// has no kind, so only a tenant's limits on that model reduce it.
+// UnusedGuaranteesOn is how much tenants could still claim on the GPU model with this key, within their limits on it. That
+// includes what they hold of other models, because the GPUs that they free there do not serve their next request for this one.
 func (q *Ledger) UnusedGuaranteesOn(key string, except ...string) (milli int) {
 	for name, t := range q.tenants { // map order is irrelevant: a sum of whole numbers
 		if t.GuaranteeGPUs == 0 || slices.Contains(except, name) {
 			continue
 		}
-		claim := q.Headroom(name)
+		claim := q.Headroom(name) + q.Usage(name).Milli - q.HeldOfModel(name, key)
 		for kind, limit := range t.LimitModels { // map order is irrelevant: a minimum
 			if work.IsKind(kind, key) {
 				claim = min(claim, int(limit*1000)-q.HeldOfModel(name, kind))
