@@ -147,15 +147,28 @@ func (bp *bookingPolicy) whyTooFew(b *work.Booking, n int, wanted string, availa
 	return err
 }
 
-// checkKindLimit rejects n GPUs of one model for a booking, if with its tenant's others they exceed a limit on that model.
+// checkKindLimit rejects n GPUs of one model for a booking, if at some time they and its tenant's others exceed a limit on
+// that model.
 func (bp *bookingPolicy) checkKindLimit(b *work.Booking, model string, n int) error {
-	var booked []int
+	var others []*booking.Entry
+	starts := []work.Time{b.From}
 	for _, o := range bp.bookings.All() {
 		if o.Tenant == b.Tenant && o.ID != b.ID && !o.All && o.From < b.To && b.From < o.To { // A limit spans all pools.
-			booked = append(booked, bp.bookings.GPUs(o)...)
+			others, starts = append(others, o), append(starts, max(o.From, b.From))
 		}
 	}
-	return bp.quota.CheckBookedModel(b.Tenant, model, n, booked)
+	for _, at := range starts {
+		var booked []int
+		for _, o := range others {
+			if o.From <= at && at < o.To {
+				booked = append(booked, bp.bookings.GPUs(o)...)
+			}
+		}
+		if err := bp.quota.CheckBookedModel(b.Tenant, model, n, booked); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // kindToShow returns the model of a booking's GPUs, or "" if that goes without saying.

@@ -296,6 +296,20 @@ func TestBookingsAddUpWithinAKindLimit(t *testing.T) {
 	l.step(ev)
 }
 
+func TestBookingsOneAfterAnotherDoNotAddUp(t *testing.T) {
+	l := newTwoKindsLab(t)
+	l.step(SetTenant{work.Tenant{Name: "bob", LimitModels: map[string]float64{"H100": 2}}})
+	first, second, long := l.booking("bob", 1, 48*time.Hour), l.booking("bob", 1, 50*time.Hour), l.booking("bob", 1, 48*time.Hour)
+	long.Duration = 3 * time.Hour
+	for _, ev := range []Book{first, second, long} {
+		ev.Kind = "H100"
+		l.step(ev)
+	}
+	if l.err != nil {
+		t.Errorf("Bob never has more than two at a time: %v", l.err)
+	}
+}
+
 func TestJobAvoidsABookedGPU(t *testing.T) {
 	l, s := newMembersLab(t, 1), onKinds("bob", 1)
 	l.step(l.booking("ann", 1, 72*time.Hour))
