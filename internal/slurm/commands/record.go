@@ -263,18 +263,26 @@ func (j record) allocatedKind() string {
 	return j.Kind
 }
 
-// gresPerNode has at most three fields, which tools such as slurm_gpustat rely on. So a type comes in the spelling of
-// Slurm 23.02, and a fraction, which they could not count, as shards of a hundredth of a GPU.
 func (j record) gresPerNode() string {
 	switch {
 	case j.GPUs == 0:
 		return "N/A"
-	case j.GPUs < 1:
-		return fmt.Sprintf("gres:shard:%.0f", math.Ceil(100*j.GPUs))
 	case j.requestedKind() != "":
-		return fmt.Sprintf("gres/gpu:%s:%g", gputype.Of(j.requestedKind()), j.GPUs)
+		return fmt.Sprintf("gres:gpu:%s:%g", gputype.Of(j.requestedKind()), j.GPUs)
 	}
 	return fmt.Sprintf("gres:gpu:%g", j.GPUs)
+}
+
+// countableGRES is gresPerNode for slurm_gpustat, which reads at most three fields and a whole number. So a type comes
+// as later versions of Slurm write it, and a fraction as shards of a hundredth of a GPU.
+func (j record) countableGRES() string {
+	switch {
+	case 0 < j.GPUs && j.GPUs < 1:
+		return fmt.Sprintf("gres:shard:%.0f", math.Ceil(100*j.GPUs))
+	case j.requestedKind() != "":
+		return strings.Replace(j.gresPerNode(), "gres:", "gres/", 1)
+	}
+	return j.gresPerNode()
 }
 
 // jobGRES is the GPUs that the job was given, or "".

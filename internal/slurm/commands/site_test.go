@@ -173,6 +173,23 @@ func TestForeignScriptsAreRefusedByName(t *testing.T) {
 	}
 }
 
+func TestSpellingsOfARequestForGPUs(t *testing.T) {
+	a100 := []string{"A100-80GB"}
+	for _, c := range []struct {
+		task apitype.Task
+		want string
+	}{
+		{apitype.Task{GPUs: 2}, "gres:gpu:2 gres:gpu:2"},
+		{apitype.Task{GPUs: 2, Kinds: a100}, "gres:gpu:a100_80gb:2 gres/gpu:a100_80gb:2"},
+		{apitype.Task{GPUs: 0.5}, "gres:gpu:0.5 gres:shard:50"},
+		{apitype.Task{}, "N/A N/A"},
+	} {
+		if j := (record{Task: &c.task}); j.gresPerNode()+" "+j.countableGRES() != c.want {
+			t.Errorf("got %s and %s, want %s", j.gresPerNode(), j.countableGRES(), c.want)
+		}
+	}
+}
+
 func TestUsageColumns(t *testing.T) {
 	used := &apitype.Consumed{UserCPUSeconds: 3600, SystemCPUSeconds: 1.5, MaxRSSKiB: 1536 << 10, GPUUtilization: new(0.85), GPUMemoryMiB: 900}
 	var got []string

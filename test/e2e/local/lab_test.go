@@ -141,13 +141,13 @@ func TestLabDefaultsMisleadNobody(t *testing.T) {
 
 	const show = ` --parsable --wrap 'sleep 600') && squeue -h -j $id -o '%P %l %b' && scancel $id`
 	for options, want := range map[string]string{
-		"--gres=gpu:1":                     "small 4:00:00 gres/gpu:geforce_rtx_4090_24gb:1",
+		"--gres=gpu:1":                     "small 4:00:00 gres:gpu:geforce_rtx_4090_24gb:1",
 		"--gres=gpu:1 -t 0":                "small 3-00:00:00 ",
-		"--gres=gpu:a100:1 -t 0":           "big 1-00:00:00 gres/gpu:a100_80gb:1",
+		"--gres=gpu:a100:1 -t 0":           "big 1-00:00:00 gres:gpu:a100_80gb:1",
 		"--gres=gpu:rtx:1":                 "small ",
 		"--gres=gpu:1 -p big,small -t 0":   "default 1-00:00:00 gres:gpu:1",
-		"--exclusive":                      "small 4:00:00 gres/gpu:geforce_rtx_4090_24gb:4",
-		"--tres-per-task=gres/gpu:a100=2":  "big 4:00:00 gres/gpu:a100_80gb:2",
+		"--exclusive":                      "small 4:00:00 gres:gpu:geforce_rtx_4090_24gb:4",
+		"--tres-per-task=gres/gpu:a100=2":  "big 4:00:00 gres:gpu:a100_80gb:2",
 		"--gres=gpu:1 -p big --array=1-20": "big 4:00:00 ",
 	} {
 		m.says("bob", "id=$(sbatch "+options+show, "(?m)^"+want)
