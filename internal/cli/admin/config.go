@@ -83,14 +83,15 @@ func (a *app) unmatched(ctx context.Context, c config.Config) []string {
 		}
 		return site.Nodes
 	}
-	hasTenant := func(name string) (exists bool) {
-		ask(func(ctx context.Context, api *client.Client) {
-			_, err := api.Tenant(ctx, name)
-			exists = err == nil
-		})
-		return exists
+	tenant := func(name string) (t apitype.Tenant) {
+		ask(func(ctx context.Context, api *client.Client) { t, _ = api.Tenant(ctx, name) })
+		return t
 	}
-	return c.Unmatched(config.Machine{Nodes: sync.OnceValue(nodes), HasTenant: hasTenant})
+	return c.Unmatched(config.Machine{
+		Nodes:     sync.OnceValue(nodes),
+		HasTenant: func(name string) bool { return tenant(name).Name != "" },
+		HasToken:  func(name string) bool { return tenant(name).Tokens > 0 },
+	})
 }
 
 // loadConfig reads a configuration file as the server does, and prints its warnings.

@@ -81,17 +81,32 @@ func (c Config) CheckPools() (err error) {
 type Machine struct {
 	Nodes     func() []apitype.NodeType // none if the hardware is not known; their Pool may be empty
 	HasTenant func(name string) bool
+	HasToken  func(tenant string) bool // only for Unmatched
 }
 
-// Unmatched is UnmatchedRules, and the kinds in quotas. A running server warns of those wherever a quota is set.
+// Unmatched is UnmatchedRules, and the kinds and names in quotas. A running server warns of those wherever a quota is set.
 func (c Config) Unmatched(m Machine) []string {
 	warnings := c.UnmatchedRules(m)
 	for _, t := range c.Tenants {
 		for _, kind := range slices.Sorted(maps.Keys(t.LimitModels)) {
 			warnings = append(warnings, m.lacksKind("limit_models of tenant "+t.Name, "", kind, isKindOf)...)
 		}
+		if c.standsForNobody(t.Name) && !m.HasToken(t.Name) {
+			warnings = append(warnings, fmt.Sprintf("an entry of tenants names %s, which is no %s of this machine, and has no token yet",
+				t.Name, c.Auth.Users.Tenant))
+		}
 	}
 	return warnings
+}
+
+// standsForNobody reports whether only a token could use the tenant of an entry.
+func (c Config) standsForNobody(name string) bool {
+	takesAnyName := c.Kubernetes.Serve || c.Auth.OIDC.Issuer != "" || c.Auth.Certificates.TenantFrom != ""
+	return !takesAnyName && !isBuiltIn(name) && name != work.TenantDefaultsName && !work.IsGroup(name) && !people.Exists(name)
+}
+
+func isBuiltIn(tenant string) bool {
+	return tenant == "default" || work.TenantNamed(tenant) == work.NamesakeTenant
 }
 
 // UnmatchedRules warns of each kind, tenant and group that the file names in vain. It asks the user database.
@@ -149,8 +164,7 @@ func (c Config) lacksTenant(where, name string, m Machine) []string {
 		}
 		return []string{fmt.Sprintf("%s names the group %s, which cannot be found on this machine (getent group %s)", where, name, group)}
 	}
-	isBuiltIn := name == "default" || work.TenantNamed(name) == work.NamesakeTenant
-	if c.Kubernetes.Serve || isBuiltIn || strings.ContainsAny(name, "*?[") { // Any namespace is a tenant; see also tenantPatterns.
+	if c.Kubernetes.Serve || isBuiltIn(name) || strings.ContainsAny(name, "*?[") { // Any namespace is a tenant; see also tenantPatterns.
 		return nil
 	}
 	byGroup := c.Auth.Users.Tenant == "group"

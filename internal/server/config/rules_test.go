@@ -40,7 +40,8 @@ func TestRulesThatMatchNothingGetAWarning(t *testing.T) {
 		Nodes: func() []apitype.NodeType {
 			return []apitype.NodeType{{Pool: "p", Model: "A100-80GB", GPUs: 4, GPUMemoryMiB: 81920}}
 		},
-		HasTenant: func(name string) bool { return name == "a-team" },
+		HasTenant: func(name string) bool { return name == "a-team" || name == "no-such-usr" },
+		HasToken:  func(name string) bool { return name == "a-team" },
 	}
 	for text, want := range map[string]string{
 		withLimit(`tenants: [a-team, root, "@` + group.Name + `"], kind: a100, max_run: 1h`): "",
@@ -49,6 +50,8 @@ func TestRulesThatMatchNothingGetAWarning(t *testing.T) {
 		withLimit("tenants: [no-such-user], max_run: 1h"):                                    "no known tenant",
 		"pools: [{name: p, default_kind: 4090}]":                                             "default_kind of pool p",
 		"tenants: [{name: a-team, limit_models: {H100: 1}}]":                                 "limit_models of tenant a-team",
+		"tenants: [{name: no-such-usr, limit_gpus: 1}]":                                      "names no-such-usr, which is no user",
+		"tenants: [{name: a-team}, {name: root}, {name: models}, {name: '*'}]":               "",
 		"slurm: {partitions: [{names: [big], model: H100}]}":                                 "slurm for big",
 	} {
 		c, err := Parse("c.yaml", []byte(text))
