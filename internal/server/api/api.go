@@ -83,6 +83,11 @@ type Config struct {
 	PerGPU          work.Request               // default CPU and memory per GPU
 	RefusedTenants  func() map[string]error    // the bad entries of the configuration file, by name; optional
 	UserTenantLimit float64                    // GPU limit of tenants created for local users; 0 is unlimited
+
+	// RefreshGroups looks up the Unix groups of a tenant's user again. RequireGroups also fails if they have never been
+	// known. Both are optional.
+	RefreshGroups func(ctx context.Context, tenant string)
+	RequireGroups func(ctx context.Context, tenant string) error
 }
 
 // Verifier checks tokens from an external issuer.
@@ -114,6 +119,12 @@ type server struct {
 func New(cfg Config) http.Handler {
 	if cfg.KeyUse == nil {
 		cfg.KeyUse = keyuse.Open("", cfg.Log)
+	}
+	if cfg.RefreshGroups == nil {
+		cfg.RefreshGroups = func(context.Context, string) {}
+	}
+	if cfg.RequireGroups == nil {
+		cfg.RequireGroups = func(context.Context, string) error { return nil }
 	}
 	mux := http.NewServeMux()
 	s := &server{Config: cfg, api: humago.New(mux, humaConfig()), limits: newLimiter(cfg.Limits)}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/slurm/console"
+	"github.com/gpupool/gpupool/internal/slurm/gputype"
 )
 
 func testNodes(pool, model, architecture string, hosts, gpus int, gpuMiB int64) apitype.NodeType {
@@ -64,6 +65,44 @@ func TestOneServer(t *testing.T) {
 	})
 }
 
+func TestOneServerWithTwoKinds(t *testing.T) {
+	const rtx = "GeForce-RTX-4090-24GB"
+	big, small := testNodes("lab", "A100-80GB", "Ampere", 1, 4, 81920), testNodes("lab", rtx, "Ada", 1, 4, 24564)
+	big.HostCPUs, small.HostCPUs, small.Hosts, small.Default = 64, 64, big.Hosts, true
+	site := apitype.SlurmSite{Pools: []string{"lab"}, Nodes: []apitype.NodeType{big, small}, Partitions: []apitype.SlurmAlias{
+		{Names: []string{"gpu-*", "big"}, Model: "A100"}, {Names: []string{"small"}, Model: "4090"},
+	}}
+	checkTranslations(t, site, map[string][]string{
+		"-n48 --gres=gpu:a100:1":             {"members=0 gpus=1:A100-80GB cpus=48 ", noWarning},
+		"--gres=gpu:rtx:1":                   {"gpus=1:" + rtx + " "},
+		"--gres=gpu:geforce:1":               {"gpus=1:" + rtx + " "},
+		"--gres=gpu:tesla:1":                 {"gpus=1:A100-80GB "},
+		"--gres=gpu:Geforce-GTX:1":           {"gpus=1:Geforce-GTX "}, // The server refuses it.
+		"--gres=gpu:geforce_rtx_4090_24gb:1": {"gpus=1:" + rtx + " "},
+		"-G1 -C rtx":                         {"gpus=1:" + rtx + " ", noWarning},
+		"-G1 -p small":                       {"gpus=1:" + rtx + " ", noWarning},
+		"-G1 -p big,small":                   {"gpus=1:A100-80GB|" + rtx + " ", noWarning},
+		"-G1 -t 0":                           {"limit=none "},
+		"-G1":                                {"gpus=1 ", "limit= "},
+		"--exclusive":                        {"gpus=4:" + rtx + " "},
+		"--exclusive -p big":                 {"gpus=4:A100-80GB "},
+		"-n2 --tres-per-task=cpu=3,gres/gpu:a100=1": {"gpus=2:A100-80GB cpus=6 ", noWarning},
+		"--tres-per-task=gres:gpu:2":                {"gpus=2 "},
+		"--tres-per-task=license/matlab=1":          {"Invalid --tres-per-task"},
+		"-G1 --oom-kill-step=1 --segment=1":         {noWarning},
+	})
+
+	partitions := gputype.PartitionsOf(site)
+	for want, kinds := range map[string][]string{"big": {"A100-80GB"}, "small": {rtx}, "": {"A100-80GB", rtx}} {
+		if got := partitions.Covering("lab", kinds); got != want {
+			t.Errorf("a job for %v is in the partition %q, want %q", kinds, got, want)
+		}
+	}
+	if site.Nodes = site.Nodes[:1]; len(gputype.PartitionsOf(site)) > 0 {
+		t.Error("a pool with one kind has more partitions than itself")
+	}
+}
+
 func TestSeveralPools(t *testing.T) {
 	site := apitype.SlurmSite{
 		Pools: []string{"main", "old"},
@@ -111,7 +150,7 @@ func TestGPUNames(t *testing.T) {
 		{testNodes("", "A10G", "", 1, 1, 23028), "a10g", "a10"},
 	} {
 		for name := range strings.FieldsSeq(x.is + " " + x.isnt) {
-			if want := slices.Contains(strings.Fields(x.is), name); matchesGPU(name, x.node) != want {
+			if want := slices.Contains(strings.Fields(x.is), name); gputype.Matches(name, x.node) != want {
 				t.Errorf("%s describes %s: got %v", name, x.node.Model, !want)
 			}
 		}
@@ -130,6 +169,23 @@ func TestForeignScriptsAreRefusedByName(t *testing.T) {
 	} {
 		if got := fmt.Sprint(checkScript([]byte(script))); !strings.Contains(got, want) {
 			t.Errorf("%q: got %s, want %s", script, got, want)
+		}
+	}
+}
+
+func TestSpellingsOfARequestForGPUs(t *testing.T) {
+	a100 := []string{"A100-80GB"}
+	for _, c := range []struct {
+		task apitype.Task
+		want string
+	}{
+		{apitype.Task{GPUs: 2}, "gres:gpu:2 gres:gpu:2"},
+		{apitype.Task{GPUs: 2, Kinds: a100}, "gres:gpu:a100_80gb:2 gres/gpu:a100_80gb:2"},
+		{apitype.Task{GPUs: 0.5}, "gres:gpu:0.5 gres:shard:50"},
+		{apitype.Task{}, "N/A N/A"},
+	} {
+		if j := (record{Task: &c.task}); j.gresPerNode()+" "+j.countableGRES() != c.want {
+			t.Errorf("got %s and %s, want %s", j.gresPerNode(), j.countableGRES(), c.want)
 		}
 	}
 }

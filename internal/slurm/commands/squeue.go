@@ -38,7 +38,7 @@ func squeueFields() []field[record] {
 		{'u', "UserName", "USER", func(j record) string { return j.User }},
 		{'U', "UserID", "UID", record.uid},
 		{'a', "Account", "ACCOUNT", record.account},
-		{'P', "Partition", "PARTITION", func(j record) string { return j.Pool }},
+		{'P', "Partition", "PARTITION", record.partition},
 		{'q', "QOS", "QOS", func(j record) string { return j.Priority }},
 		{'Q', "PriorityLong", "PRIORITY", number(record.priority)},
 		{'p', "Priority", "PRIORITY", func(j record) string { return fmt.Sprintf("%.14f", float64(j.priority())/topPriority) }},
@@ -52,7 +52,7 @@ func squeueFields() []field[record] {
 		{'C', "NumCPUs", "CPUS", number(record.cpus)},
 		{'c', "MinCPUs", "MIN_CPUS", label("cpus-per-task", "1")},
 		{'m', "MinMemory", "MIN_MEMORY", func(j record) string { return formatMemory(j.MemoryMiB) }},
-		{'b', "tres-per-node", "TRES_PER_NODE", record.gresPerNode},
+		{'b', "gres", "TRES_PER_NODE", record.gresPerNode},
 		{'M', "TimeUsed", "TIME", func(j record) string { return shortDuration(j.elapsed()) }},
 		{'l', "TimeLimit", "TIME_LIMIT", func(j record) string { return j.formatLimit(shortDuration, 0) }},
 		{'L', "TimeLeft", "TIME_LEFT", func(j record) string { return j.formatLimit(shortDuration, j.elapsed()) }},
@@ -71,7 +71,7 @@ func squeueFields() []field[record] {
 		{'v', "Reservation", "RESERVATION", constant[record](null)},
 		{'n', "ReqNodes", "REQ_NODES", constant[record]("")},
 		{'x', "ExcNodes", "EXC_NODES", constant[record]("")},
-		{0, "gres", "TRES_PER_NODE", record.gresPerNode},
+		{0, "tres-per-node", "TRES_PER_NODE", record.countableGRES},
 		{0, "tres-alloc", "TRES_ALLOC", record.tres},
 		{0, "tres", "TRES_ALLOC", record.tres},
 		{0, "NumTasks", "TASKS", label("ntasks", "1")},
@@ -182,7 +182,7 @@ func queueOrder(a, b record) int {
 		}
 		return 0
 	}
-	return cmp.Or(strings.Compare(a.Pool, b.Pool), cmp.Compare(rank(a), rank(b)))
+	return cmp.Or(strings.Compare(a.partition(), b.partition()), cmp.Compare(rank(a), rank(b)))
 }
 
 func (inv *invocation) printDate(opts job.Options) {
