@@ -3,6 +3,9 @@ components:
     Booking:
       additionalProperties: false
       properties:
+        all:
+          description: It has all GPUs of its pool, for maintenance
+          type: boolean
         from:
           format: date-time
           type: string
@@ -40,6 +43,11 @@ components:
     BookingSpec:
       additionalProperties: false
       properties:
+        all:
+          description: Book all GPUs of the pool for maintenance, whatever runs there or is guaranteed; only for operators
+          type:
+            - boolean
+            - "null"
         for:
           description: Duration
           examples:
@@ -60,15 +68,17 @@ components:
             - string
             - "null"
         gpus:
-          description: Number of GPUs
+          description: Number of GPUs; required unless all is set
           examples:
             - 8
           format: int64
           maximum: 100000
           minimum: 1
-          type: integer
+          type:
+            - integer
+            - "null"
         kind:
-          description: "Model of the GPUs, as after the colon in a task's gpus; default: any"
+          description: "Model of the GPUs, as after the colon in a task's gpus; default: the pool's default_kind, or else any"
           maxLength: 256
           type:
             - string
@@ -86,7 +96,6 @@ components:
             - string
             - "null"
       required:
-        - gpus
         - for
       type: object
     Capability:
@@ -2860,13 +2869,20 @@ components:
             - Hopper
           type: string
         cpus:
-          description: CPU cores that a task with all these GPUs can have on each of the hosts
+          description: CPU cores that go with these GPUs on each of the hosts
           format: int64
           type: integer
+        default:
+          description: Its model is the pool's default_kind
+          type: boolean
         gpu_memory_mib:
           format: int64
           type: integer
         gpus:
+          format: int64
+          type: integer
+        host_cpus:
+          description: Most CPU cores that a task can have there; more than cpus if the hosts have other GPUs too
           format: int64
           type: integer
         hosts:
@@ -3128,6 +3144,9 @@ components:
           description: Unusable GPUs that are cordoned, draining or drained
           format: int64
           type: integer
+        default_run:
+          description: Their time limit if they state none; absent if that is max_run
+          type: string
         fallback:
           description: Reason for the fallback to static, until a mode is set again
           type: string
@@ -3157,6 +3176,13 @@ components:
           description: Empty GPUs that are now kept for models, a booking or a queued task
           format: int64
           type: integer
+        kinds:
+          description: Its kinds of GPU, smallest first, if it has several
+          items:
+            $ref: "#/components/schemas/PoolKind"
+          type:
+            - array
+            - "null"
         lend_gpus:
           description: Most GPUs lent to other pools; 0 = all idle ones
           format: double
@@ -3264,6 +3290,23 @@ components:
         - parked
         - capacity
         - fallbacks
+      type: object
+    PoolKind:
+      additionalProperties: false
+      properties:
+        default:
+          description: Tasks and bookings that name no kind get it, if it could ever hold them
+          type: boolean
+        default_run:
+          type: string
+        kind:
+          examples:
+            - A100-80GB
+          type: string
+        max_run:
+          type: string
+      required:
+        - kind
       type: object
     PoolMode:
       additionalProperties: false
@@ -3484,6 +3527,7 @@ components:
             - pool
             - tenant
             - day
+            - kind
           type: string
         from:
           description: First day (UTC), inclusive
@@ -3573,6 +3617,9 @@ components:
           description: Peak GPUs with any allocation; for pools only, because tenants may share a GPU
           format: int64
           type: integer
+        kind:
+          description: GPU model; unknown for the hours from before 0.14.0
+          type: string
         moves:
           description: Parks, resizes and restarts of running tasks
           format: int64
@@ -4217,7 +4264,7 @@ components:
       additionalProperties: false
       properties:
         model:
-          description: "GPU model (H100-80GB) or family (H100) for them. Empty: any."
+          description: "Kind of GPU for them, such as H100-80GB, H100 or 4090. Empty: any."
           type: string
         names:
           description: Name patterns, with * and ?.
@@ -4443,6 +4490,18 @@ components:
           description: Its index in the array
           format: int64
           type: integer
+        kind:
+          description: GPU model that it has, or last had
+          examples:
+            - A100-80GB
+          type: string
+        kinds:
+          description: GPU models of its pool that it accepts; absent for any
+          items:
+            type: string
+          type:
+            - array
+            - "null"
         labels:
           additionalProperties:
             type: string
@@ -4519,6 +4578,9 @@ components:
           type: string
         output_file:
           description: As submitted
+          type: string
+        partition:
+          description: The first of slurm.partitions that covers its kinds; absent if its partition is its pool
           type: string
         plan:
           $ref: "#/components/schemas/Plan"
@@ -4996,7 +5058,7 @@ components:
             - string
             - "null"
         max_runtime:
-          description: "Time limit over all attempts, after which the task is stopped and fails; default: no limit"
+          description: "Time limit over all attempts, after which the task is stopped and fails; none for the longest that the pool allows. Default: the pool's default_run, or else none"
           examples:
             - 4h
           maxLength: 32
@@ -5250,7 +5312,7 @@ components:
           description: Those lines of warning that say whom the update makes worse off
           type: string
         configured:
-          description: It is defined in the server's configuration file, and cannot be changed through the API
+          description: It or its group is defined in the server's configuration file, so it cannot be changed through the API
           type: boolean
         floor_gpus:
           description: "For the tenant models: the GPUs that are kept from other tasks"
@@ -5404,6 +5466,12 @@ components:
       properties:
         class:
           description: Absent for all classes
+          type: string
+        default_run:
+          description: Time limit of training that states none
+          type: string
+        kind:
+          description: Kind of GPU; absent for all
           type: string
         max_idle:
           type: string
@@ -7331,7 +7399,7 @@ paths:
         - tasks
   /v1/report:
     get:
-      description: Grouped by pool, tenant or day (UTC). A tenant sees only its own tasks. The last 25 months are retained.
+      description: Grouped by pool, tenant, day (UTC), or tenant and kind of GPU. A tenant sees only its own tasks. The last 25 months are retained.
       operationId: report
       parameters:
         - description: "First day (UTC); default: the earliest with data"
@@ -7369,6 +7437,7 @@ paths:
               - pool
               - tenant
               - day
+              - kind
             type: string
       responses:
         "200":
