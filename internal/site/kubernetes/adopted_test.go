@@ -179,3 +179,21 @@ func TestAdoptedPodLifecycle(t *testing.T) {
 		})
 	}
 }
+
+// The scheduler has no reason to give once it has removed a deleted node, so the node's own state must decide.
+func TestUsersPolicyDecidesAboutALostNode(t *testing.T) {
+	const policy = `"podFailurePolicy": {"rules": [{"action": "FailJob", "onExitCodes": {"operator": "In", "values": [42]}}]}`
+	for lost, writes := range map[bool]string{false: "PATCH pods/p, POST pods/p/eviction", true: "POST pods/p/eviction"} {
+		scenario(t, fmt.Sprint("lost: ", lost), func(f *fixture) {
+			f.stub.Reply("GET jobs/owner", kubetest.Owner("batch/v1", "Job", `"spec": {"parallelism": 2, "completions": 9, `+policy+`}`))
+			f.adopt(kubetest.MakePod("p").OfJob())
+			kubetest.Must(f.t, f.start())
+			f.updatePod(kubetest.MakePod("p").OfJob().Adopted(0).RunningOn("n").Pod, false)
+			f.nodes.UpdateNode(kubetest.ReadyNode("n"), lost)
+			synctest.Wait()
+			f.stub.TakeWrites()
+			kubetest.Must(f.t, f.Stop(f.t.Context(), f.spec.ID, 0, ""))
+			f.expectWrites(writes)
+		})
+	}
+}

@@ -293,6 +293,7 @@ func (c *Cluster) Stop(ctx context.Context, id runner.ID, grace time.Duration, _
 			Reason:     reason,
 			SoleMember: soleMember,
 			NoRestart:  final,
+			NodeLost:   pod.Spec.NodeName != "" && c.nodes.IsUnreachable(pod.Spec.NodeName),
 		})
 		if reason.Code == work.Preempted && apierrors.HasStatusCause(err, "DisruptionBudget") && c.pods.IsManaged(pod.Namespace) {
 			return c.detachFromTask(ctx, pod) // This cancels the preemption, and the scheduler looks for another victim.

@@ -52,6 +52,7 @@ type Eviction struct {
 	Reason     work.Reason
 	SoleMember bool // the task has no other member
 	NoRestart  bool // the workload must not restart automatically, as after a time limit
+	NodeLost   bool // the pod is bound to a node that is deleted or unreachable
 }
 
 // Preempt ends a pod and records why. A job is suspended as a whole if it can be, because its
@@ -116,7 +117,11 @@ func (e *Evictor) Preempt(ctx context.Context, p *corev1.Pod, eviction Eviction)
 			e.stopped[eviction.Task] = job.UID
 			e.mu.Unlock()
 		}
-		if err := e.EvictUncounted(ctx, p, eviction.Grace); err != nil {
+		evict := e.EvictUncounted
+		if eviction.NodeLost { // That is not gpupool's doing, so a Job's own podFailurePolicy decides whether it counts.
+			evict = e.Evict
+		}
+		if err := evict(ctx, p, eviction.Grace); err != nil {
 			return err
 		}
 	}
