@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"path/filepath"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 
@@ -120,6 +121,8 @@ func TestKubernetesSuspendedJobs(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 0)
 	pool := c.Ready(c.ctx)
+	var all sync.WaitGroup
+	defer all.Wait()
 	for name, scenario := range map[string]struct {
 		gpus int
 		run  func(*team)
@@ -133,9 +136,10 @@ func TestKubernetesSuspendedJobs(t *testing.T) {
 		"kueue":     {1, (*team).movesFromKueue},
 		"sweep":     {2, (*team).sweepWaitsWhole},
 	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			scenario.run(newTeam(&realCluster{c.Plane, &harness.Server{T: t, Data: c.Data}, c.ctx}, pool, name, scenario.gpus))
+		all.Go(func() { // With t.Parallel, they would wait for other tests' slots while the cluster's time runs out.
+			t.Run(name, func(t *testing.T) {
+				scenario.run(newTeam(&realCluster{c.Plane, &harness.Server{T: t, Data: c.Data}, c.ctx}, pool, name, scenario.gpus))
+			})
 		})
 	}
 }
