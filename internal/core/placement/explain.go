@@ -58,17 +58,22 @@ func describeHostNeed(r work.Request) string {
 }
 
 // supply counts the usable GPUs of one model.
-type supply struct{ usable, free, partitioned, mostFreeOnHost int }
+type supply struct {
+	usable, free, partitioned, mostFreeOnHost int
+	exists                                    bool // the hosts have such GPUs, even if none is usable now
+}
 
 // supplyFor counts only the hosts that a request may use.
 func (c *Cluster) supplyFor(p *poolIndex, model int, r *work.Request) (s supply) {
 	if mi := p.byModel[model]; len(c.namedHosts(r)) == 0 {
-		return supply{mi.usable, mi.free, mi.partitioned, mi.hosts.maxFree()}
+		return supply{mi.usable, mi.free, mi.partitioned, mi.hosts.maxFree(), true}
 	}
 	for _, h := range c.namedHostsIn(p, r) {
 		free := 0
 		for _, n := range h.GPUs {
-			switch g := c.GPUs[n]; {
+			g := c.GPUs[n]
+			s.exists = s.exists || g.model == model
+			switch {
 			case g.model != model || !c.usable(g):
 				continue
 			case g.IsUnallocated():
@@ -103,7 +108,7 @@ func (c *Cluster) describeFree(pool string, models []int, r work.Request) string
 	var out []string
 	for _, m := range models {
 		mi, has := p.byModel[m], c.supplyFor(p, m, &r)
-		if has.usable == 0 && len(c.namedHosts(&r)) > 0 && len(models) > 1 {
+		if !has.exists {
 			continue
 		}
 		if r.GPUs > 0 {

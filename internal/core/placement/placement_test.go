@@ -407,9 +407,14 @@ func (c *Cluster) testWhy(t *rapid.T, q Query) {
 	}
 	for _, m := range c.CandidateModels(q.Pool, q.Request) {
 		var free, cut, usable, most int
+		exists := len(q.Request.Hosts) == 0
 		for _, h := range c.Hosts {
+			if len(q.Request.Hosts) > 0 && !slices.Contains(q.Request.Hosts, h.Info.Name) {
+				continue
+			}
 			here := 0
 			for _, n := range h.GPUs {
+				exists = exists || c.GPUs[n].model == m && h.Pool == q.Pool
 				if g := c.GPUs[n]; g.model == m && h.Pool == q.Pool && h.Up && !h.Cordoned && g.Health == gpu.HealthOK && !g.Reserved {
 					usable++
 					if len(g.Allocations) == 0 {
@@ -421,6 +426,12 @@ func (c *Cluster) testWhy(t *rapid.T, q Query) {
 				}
 			}
 			free, most = free+here, max(most, here)
+		}
+		if !exists {
+			if strings.Contains(why.Msg, c.models[m].Model.Key+": ") {
+				t.Fatalf("Why(%+v) = %q counts a kind that its hosts lack\n%s", q, why.Msg, c.dump())
+			}
+			continue
 		}
 		sentence := fmt.Sprintf("%d of %d GPUs free, at most %d on one host", free, usable, most)
 		if q.Request.IsFractional() {
