@@ -13,6 +13,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -337,7 +338,8 @@ func TestChangesOfASelectorRestartNoEngine(t *testing.T) {
 	})
 	expect("a reload of the export", "big")
 	unittest.Equal(t, "the next export", s.MustRun("models", "export"), export)
-	reload(strings.Replace(export, "patience: none", "split: {small: 100}", 1))
+	// The patience stays, because the models may share a GPU, and one that sleeps would be passed over.
+	reload(regexp.MustCompile(`( +)patience: none`).ReplaceAllString(export, "$0\n${1}split: {small: 100}"))
 	harness.Until(ctx, t, "the file's split applies", func() bool { m, _ := api.Model(ctx, "chat"); return m.Split != nil })
 	expect("a change in the file", "small")
 
