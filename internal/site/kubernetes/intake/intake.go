@@ -114,6 +114,7 @@ type Intake struct {
 	suspended      map[types.UID]*waitingJob // in the queue, with stand-ins for their pods
 	resumed        map[types.UID]*waitingJob // until their pods have come
 	leftAloneUntil map[types.UID]time.Time   // jobs that are not suspended before then
+	missedPodsWait map[types.UID]bool        // jobs of which only some pods came in time, and which have been active since
 	staysSuspended map[types.UID]int64       // the generation at which a job for Kueue was told so
 	absentUntil    map[string]time.Time      // by collection; see listJobs
 	nextJobList    time.Time
@@ -145,6 +146,7 @@ func New(deps Deps, q site.Queue) *Intake {
 		suspended:            map[types.UID]*waitingJob{},
 		resumed:              map[types.UID]*waitingJob{},
 		leftAloneUntil:       map[types.UID]time.Time{},
+		missedPodsWait:       map[types.UID]bool{},
 		staysSuspended:       map[types.UID]int64{},
 		absentUntil:          map[string]time.Time{},
 	}

@@ -102,8 +102,14 @@ func (in *Intake) suspendHarmedJobs(ctx context.Context) {
 		return cmp.Compare(cmp.Or(a.DeadlineSeconds, int64(forGood)), cmp.Or(b.DeadlineSeconds, int64(forGood)))
 	}
 	for _, g := range slices.SortedFunc(maps.Values(harmed), byUrgency) {
-		if time.Since(began) < writeBudget && !in.RemoteJobs.IsDispatched(g.UID) && in.onlyWaits(groupsOf[g.UID], isQueued) {
-			in.suspendWithPods(ctx, g.Workload, groupsOf[g.UID])
+		switch groups := groupsOf[g.UID]; {
+		case time.Since(began) >= writeBudget || in.RemoteJobs.IsDispatched(g.UID) || !in.onlyWaits(groups, isQueued):
+		case in.missedPodsWait[g.UID] && !slices.ContainsFunc(groups, in.lacksQuotaForGang):
+			// The next resumption would be as slow, so the job would never start.
+			in.leaveActive(&waitingJob{Workload: g.Workload}, "its controller needs longer than "+work.FormatDuration(podsWait)+" to create its pods")
+		default:
+			delete(in.missedPodsWait, g.UID)
+			in.suspendWithPods(ctx, g.Workload, groups)
 		}
 	}
 }
@@ -252,11 +258,12 @@ func (in *Intake) leaveActive(job *waitingJob, why string) {
 	in.warn(job.Ref, "waits without being suspended, so its deadline, launcher and ResourceQuota are not spared, because "+why)
 }
 
-// forgetEndedJobs bounds leftAloneUntil.
+// forgetEndedJobs bounds leftAloneUntil and missedPodsWait.
 func (in *Intake) forgetEndedJobs() {
 	hasGroup := map[types.UID]bool{}
 	for _, g := range in.groups { // map order is irrelevant: a set
 		hasGroup[g.UID] = true
 	}
 	maps.DeleteFunc(in.leftAloneUntil, func(job types.UID, _ time.Time) bool { return !hasGroup[job] })
+	maps.DeleteFunc(in.missedPodsWait, func(job types.UID, _ bool) bool { return !hasGroup[job] })
 }
