@@ -85,6 +85,12 @@ func (x *contest) run() {
 				job, err := x.Call(ctx, http.MethodGet, "/apis/"+fmt.Sprintf(x.kind.collection, "namespaces/"+namespace)+"/work", nil)
 				x.T.Logf("the job of %s: %s (error %v)", namespace, job, err)
 			}
+			log, _ := os.ReadFile(x.File(controlplane.Upstream + ".log"))
+			for line := range strings.Lines(string(log)) {
+				if strings.Contains(line, node) {
+					x.T.Log("the operator:", strings.TrimSpace(line))
+				}
+			}
 			said, _ := x.gpupool("ps", "--all")
 			x.T.Logf("%s\npods: %+v\n%+v", said, x.pods(first), x.pods(second))
 		}
@@ -173,14 +179,17 @@ func (x *contest) complete(namespace string) {
 		return
 	}
 	x.until(namespace+" has finished", func() bool {
+		text, err := x.Call(x.ctx, http.MethodGet, path, nil)
+		harness.Must(x.T, err)
+		// A launcher from before a suspension has lost its workers, and cannot succeed. If its Job completes while it is
+		// suspended, mpi-operator 0.8.2 fails for good to clear that Job's start time.
+		launcherWorks := strings.Contains(string(text), `"status":"True","type":"Running"`)
 		for _, p := range x.pods(namespace) {
 			annotation := map[bool]string{true: "job-done", false: "done"}[x.kind.name == "rayjob"]
-			if p.Status.Phase == "Running" && (x.kind.name != "mpijob" || strings.Contains(p.Metadata.Name, "launcher")) {
+			if p.Status.Phase == "Running" && (x.kind.name != "mpijob" || launcherWorks && strings.Contains(p.Metadata.Name, "launcher")) {
 				x.Call(x.ctx, http.MethodPatch, "/api/v1/namespaces/"+namespace+"/pods/"+p.Metadata.Name, object{"metadata": object{"annotations": object{annotation: "yes"}}}) //nolint:errcheck // it may be gone
 			}
 		}
-		text, err := x.Call(x.ctx, http.MethodGet, path, nil)
-		harness.Must(x.T, err)
 		if strings.Contains(string(text), `"type":"Failed"`) {
 			x.T.Fatalf("it has failed: %s", text)
 		}
