@@ -78,7 +78,11 @@ func (in *Intake) admit(q *roomQueue, w *quotaWaiter) (obstacle string) {
 	switch {
 	case shortage != "":
 		obstacle = awaitsRoom + shortage
-		if _, lasting := q.afterJobs.After(w.pods); lasting != "" { // It must not stop its namespace for good.
+		afterJobs := q.afterJobs
+		if w.job != nil && time.Since(w.job.suspendedAt) < quotaLag { // Its own pods may still be counted.
+			afterJobs = afterJobs.Without(w.pods[:min(len(w.pods), len(w.job.standIns))])
+		}
+		if _, lasting := afterJobs.After(w.pods); lasting != "" { // It must not stop its namespace for good.
 			return obstacle
 		}
 		q.isBlocked = true

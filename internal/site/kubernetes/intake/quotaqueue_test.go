@@ -50,6 +50,25 @@ func TestWhoGetsTheQuota(t *testing.T) {
 	}
 }
 
+// The quota is full with a running pod, and with the first pod of a gang that has just been suspended.
+func TestGangKeepsItsTurnWhileTheQuotaLags(t *testing.T) {
+	scenario(t, "two pods", job(2), func(f *fixture) {
+		f.api.Reply("GET resourcequotas", fmt.Sprintf(quotaTemplate, 0))
+		f.refreshRooms(f.t.Context())
+		f.Pods.Observe(f.pod("running").RunningOn("n").Pod, false)
+		pods := []*corev1.Pod{f.pod("a").Pod, f.pod("b").Pod}
+		gang := &quotaWaiter{job: &waitingJob{standIns: pods[:1], suspendedAt: time.Now()}, pods: pods, needsRoom: true, isHeld: true}
+		blocks := func() bool {
+			q := f.newRoomQueue("team", nil)
+			f.admit(q, gang)
+			return q.isBlocked
+		}
+		unittest.Equal(f.t, "later jobs wait", blocks(), true)
+		time.Sleep(quotaLag)
+		unittest.Equal(f.t, "they still wait if something else has the room", blocks(), false)
+	})
+}
+
 func TestSuspendedSweepPreemptsOnlyWithinItsQuota(t *testing.T) {
 	scenario(t, "room for one", jobWith(deadline+`, "parallelism": 3, "completions": 9`), func(f *fixture) {
 		f.Nodes.UpdateNode(kubetest.ReadyNode("n"), true /* gone */)
