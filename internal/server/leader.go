@@ -48,6 +48,8 @@ func (s *Server) startServices(ctx context.Context, l *loop.Loop) error {
 		return err
 	}
 	awaitInventory(ctx, l)
+	// As at a reload, the groups must be current before a tenant's own entry goes.
+	s.refreshAllGroups(ctx, l)
 	if err := s.configureTenants(ctx, l); err != nil { // Not fatal: keep the old quotas.
 		s.opts.Log.Error("the tenants of the configuration file were not applied; they are tried again when it is reloaded", "err", err)
 	}

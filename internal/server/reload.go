@@ -43,6 +43,7 @@ func (s *Server) apply(ctx context.Context, c config.Config) error {
 	if err != nil {
 		return err
 	}
+	s.refreshAllGroups(ctx, models.Loop) // A new member whose own entry goes must not be without a limit for one step.
 	old := s.reloaded.Swap(&c)
 	if err := s.configureTenants(ctx, models.Loop); err != nil && !models.Loop.IsFollower() {
 		s.reloaded.Store(old)

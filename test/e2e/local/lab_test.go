@@ -204,6 +204,29 @@ func TestLabGroupsFollowTheUserDatabase(t *testing.T) {
 	m.says("root", "gpupool tenants remove sam && gpupool tenants create sam >/dev/null && gpupool report --by kind", `sam \(removed\) +GeForce`)
 }
 
+// A user joins a group, and loses the entry of his own. No step between may leave him without a limit.
+func TestLabUserGoesStraightToAGroupsQuota(t *testing.T) {
+	hosttest.Long(t)
+	t.Parallel()
+	if !inSandbox(t) {
+		return
+	}
+	m := newLabMachine(t)
+	defer m.stop()
+	for user, apply := range map[string]string{"ann": "systemctl restart gpupool", "bob": "kill -HUP $(cat /run/main.pid)"} {
+		m.root(`sed -i '/^tenants:/a\  - {name: ` + user + `, limit_gpus: 1}' ` + labConfig)
+		m.admin("systemctl restart gpupool")
+		m.mustRun(user, "for i in 1 2 3; do gpupool run -d --gpus 1:A100 sleep 600; done")
+		m.root("gpasswd --add " + user + " students && sed -i '/name: " + user + ",/d' " + labConfig)
+		m.admin(apply)
+		harness.Until(t.Context(), t, "the group's quota applies", func() bool {
+			return strings.Contains(m.root("gpupool quota set "+user+" --limit 8 2>&1; true"), "has the quota of a group")
+		})
+		m.says(user, "gpupool ps | grep -c ' running '", `^1\n`)
+		m.cancelAll()
+	}
+}
+
 func TestSlurmGPUStat(t *testing.T) {
 	hosttest.Long(t)
 	t.Parallel()
