@@ -114,7 +114,7 @@ type Intake struct {
 	suspended      map[types.UID]*waitingJob // in the queue, with stand-ins for their pods
 	resumed        map[types.UID]*waitingJob // until their pods have come
 	leftAloneUntil map[types.UID]time.Time   // jobs that are not suspended before then
-	missedPodsWait map[types.UID]bool        // jobs of which only some pods came in time, and which have been active since
+	missedPodsWait map[types.UID]bool        // jobs whose pods were still coming when their time was up
 	staysSuspended map[types.UID]int64       // the generation at which a job for Kueue was told so
 	absentUntil    map[string]time.Time      // by collection; see listJobs
 	nextJobList    time.Time

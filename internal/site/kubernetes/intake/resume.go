@@ -193,7 +193,7 @@ func (in *Intake) endResumption(ctx context.Context, job *waitingJob, hasAllPods
 			tasks = append(tasks, task.Task)
 			if task.expectsPods && !hasAllPods && in.awaitsFirstPod(task) {
 				in.giveBackGPUs(ctx, job, task, "its job was resumed, but not all its pods came within "+work.FormatDuration(podsWait))
-				in.missedPodsWait[job.UID] = job.arrived > 0 && !in.hasStartedPod(ctx, job.Workload)
+				in.missedPodsWait[job.UID] = job.arrived > 0 && time.Since(g.lastArrival) < resumeWait && !in.hasStartedPod(ctx, job.Workload)
 			}
 			task.expectsPods = false
 		}

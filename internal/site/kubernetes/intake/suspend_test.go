@@ -167,23 +167,28 @@ func TestSuspendedJob(t *testing.T) {
 		unittest.Contains(f.t, "the patch", f.api.Body(patchOfJob), `"suspend":true`)
 	})
 	// A wide gang's controller is limited to some requests a second, so each resumption would be too slow.
-	scenario(t, "stays active if its pods come late", gang, func(f *fixture) {
-		f.create("old-a")
-		f.suspendWith("old-b")
-		f.remove(f.pod("old-a"))
-		got := f.place()
-		f.applyPatch(2)
-		f.create("a")
-		f.tickAfter(podsWait)
-		f.expect("overdue: its job was resumed, but not all its pods came within 20s")
-		unittest.Contains(f.t, "the start", <-got+<-got, "stopped")
-		f.queue.tasks[0].Queued = true
-		f.api.TakeWrites()
-		f.create("b")
-		f.tickAfter(suspendAfter)
-		f.expectWrites("")
-		f.expectEvent("its controller needs longer than 20s")
-	})
+	// A pod that was refused for a while says nothing about the next.
+	for pause, writes := range map[time.Duration]string{time.Second: "", podsWait - time.Second: patchOfJob} {
+		scenario(t, fmt.Sprint("its pods come late, after a pause of ", pause), gang, func(f *fixture) {
+			f.create("old-a")
+			f.suspendWith("old-b")
+			f.remove(f.pod("old-a"))
+			got := f.place()
+			f.applyPatch(2)
+			f.tickAfter(podsWait - pause)
+			f.create("a")
+			f.tickAfter(pause)
+			f.expect("overdue: its job was resumed, but not all its pods came within 20s")
+			unittest.Contains(f.t, "the start", <-got+<-got, "stopped")
+			f.queue.tasks[0].Queued = true
+			f.api.TakeWrites()
+			f.create("b")
+			f.tickAfter(suspendAfter)
+			if f.expectWrites(writes); writes == "" {
+				f.expectEvent("its controller needs longer than 20s")
+			}
+		})
+	}
 	for name, isManaged := range map[string]bool{"its namespace has left": false, "its new pod was not gated": true} {
 		scenario(t, "is not suspended again if "+name, jobWith(deadline), func(f *fixture) {
 			f.Pods.SetManaged(map[string]bool{"team": isManaged})
