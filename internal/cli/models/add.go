@@ -71,8 +71,11 @@ func finishModelSpec(s *apitype.ModelSpec) error {
 }
 
 func (a *app) addModel(ctx context.Context, api *client.Client, s apitype.ModelSpec, wait bool) error {
-	before, _ := api.Model(ctx, s.Name)   // PutModel reports any error that matters.
-	host, _ := api.ModelHost(ctx, s.Pool) // An older server lacks this route, and is treated as remote.
+	before, _ := api.Model(ctx, s.Name) // PutModel reports any error that matters.
+	host, err := api.ModelHost(ctx, s.Pool)
+	if err != nil {
+		return err
+	}
 	var notes strings.Builder
 	defer fmt.Fprint(a.Err, &notes) // Notes follow the answer.
 	passShellEnv(&notes, host, &s)

@@ -111,7 +111,11 @@ func (a *app) importModels(ctx context.Context, path string, flags importFlags) 
 	result := &importResult{DryRun: flags.dryRun, Notes: append([]llamaswap.Note{}, config.Notes...)}
 	var shellEnv []string
 	if api != nil {
-		if host, _ := api.ModelHost(ctx, flags.pool); isThisHost(host) { // An older server lacks this route, and is treated as remote.
+		host, err := api.ModelHost(ctx, flags.pool)
+		if err != nil && !flags.dryRun { // A dry run needs no operator.
+			return nil, err
+		}
+		if isThisHost(host) {
 			shellEnv = engine.ShellEnv(os.Environ())
 		}
 	}

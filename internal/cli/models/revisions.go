@@ -38,7 +38,7 @@ if it could not start or answer. -o yaml shows whole definitions.`,
 		RunE: cmdenv.Query(a.Env, func(ctx context.Context, api *client.Client, args []string) ([]apitype.ModelHistoryEntry, error) {
 			m, err := api.Model(ctx, args[0])
 			if err == nil && m.History == nil {
-				err = fmt.Errorf("the server shows no revisions of model %s: that takes the operator role, and a server of 0.7.0 or later", m.ID)
+				err = fmt.Errorf("the server shows no revisions of model %s: that takes the operator role", m.ID)
 			}
 			return m.History, err
 		}, showHistory),

@@ -48,8 +48,7 @@ A model that does not exist yet is added.`,
 }
 
 func (a *app) setModel(ctx context.Context, api *client.Client, c *cobra.Command, flags *modelFlags, unset, args []string) error {
-	before, lookupErr := api.Model(ctx, args[0])               // The error is checked after the flags.
-	before.Definition = cmp.Or(before.Definition, before.Spec) // An older server has only the latter.
+	before, lookupErr := api.Model(ctx, args[0]) // The error is checked after the flags.
 	old, named := before.Definition, c.LocalNonPersistentFlags()
 	if old != nil && !named.Changed("image") && !slices.Contains(unset, "image") {
 		flags.spec.Image = old.Image // With an image, parse leaves the command's paths unresolved.
@@ -98,8 +97,9 @@ func (a *app) setModel(ctx context.Context, api *client.Client, c *cobra.Command
 		a.PrintErrln("command:", format.List(m.Spec.Command, " ", shellWord))
 	}
 	if m.Spec != nil && before.Spec != nil && cmp.Or(m.Spec.Command...) != cmp.Or(before.Spec.Command...) { // It has another program.
-		host, _ := api.ModelHost(ctx, m.Spec.Pool) // An older server lacks this route, and is treated as remote.
-		a.adviseOnEngine(a.Err, host, *m.Spec)
+		if host, err := api.ModelHost(ctx, m.Spec.Pool); err == nil { // The change is made, so only the advice is lost.
+			a.adviseOnEngine(a.Err, host, *m.Spec)
+		}
 	}
 	a.PrintErrf("%s%s%s", notes, lostAliasesNote(before.Spec, m.Spec), carryOverNote(before, m, given.Command, update.Fields))
 	lines := slices.Concat([]string{changeHeadline(before, m)}, describeChanges(before, m, "its new content"), contextLines(before, m, given.ContextLength))
@@ -158,7 +158,7 @@ func changeHeadline(before, m apitype.Model) string {
 	switch {
 	case len(fields) > 0:
 		return "model " + m.ID + ": changed " + strings.Join(fields, ", ")
-	case latestRevision(m).Number != latestRevision(before).Number, m.History == nil && m.Revision != nil:
+	case latestRevision(m).Number != latestRevision(before).Number:
 		return "model " + m.ID + " has a new revision"
 	}
 	return "model " + m.ID + " is unchanged"
@@ -202,7 +202,7 @@ func modelUpdate(flags *pflag.FlagSet, before apitype.Model, given apitype.Model
 			u.Fields = append(u.Fields, modelField(f.Name))
 		}
 	})
-	if slices.Contains(u.Fields, "copies") && given.MinCopies != old.MinCopies { // An older server lacks the field.
+	if slices.Contains(u.Fields, "copies") && given.MinCopies != old.MinCopies { // --copies sets both.
 		u.Fields = append(u.Fields, "min_copies")
 	}
 	u.Spec = given

@@ -155,11 +155,11 @@ func (a *app) resolveSource(ctx context.Context, api *client.Client, spec *apity
 	if from.ID == "" {
 		word = from.path
 	}
-	return a.useFiles(spec, job, from, word, host.TakesSourcePath)
+	return a.useFiles(spec, job, from, word)
 }
 
 // useFiles completes a spec for a source whose files are on this machine, and prints the command that it will get.
-func (a *app) useFiles(spec *apitype.ModelSpec, job prepare.Job, from source, sourceName string, serverDerives bool) error {
+func (a *app) useFiles(spec *apitype.ModelSpec, job prepare.Job, from source, sourceName string) error {
 	files, err := modelfile.Read(from.path, "", nil)
 	if err != nil {
 		return err
@@ -187,12 +187,6 @@ func (a *app) useFiles(spec *apitype.ModelSpec, job prepare.Job, from source, so
 	}
 	if job.ParserNote != "" {
 		a.PrintErrln("note:", job.ParserNote)
-	}
-	if !serverDerives { // An older server gets the command instead of deriving it.
-		if *spec = job.Spec; spec.Image != "" {
-			prepare.Mount(spec, files)
-		}
-		return nil
 	}
 	spec.Source, spec.SourcePath = sourceName, from.path
 	// A new model gets this shell's PATH, unless it was given one.
@@ -237,7 +231,7 @@ func (a *app) download(ctx context.Context, api *client.Client, host apitype.Mod
 	return job.Download(ctx, from, env, a.Err, func(program, cache string, missing int64) (_ io.WriteCloser, err error) {
 		if trial := job.Spec; trial.Adapter != "" {
 			_, err = api.Model(ctx, cmp.Or(trial.Base, trial.Name))
-		} else if host.URL != "" { // An older server has no dry run.
+		} else {
 			trial.Command = append([]string{program}, trial.Command...)
 			trial.Dir = cmp.Or(trial.Dir, cache)   // The server checks that the engine's user can read it.
 			passShellEnv(io.Discard, host, &trial) // It may hold the engine's compiler.
