@@ -113,7 +113,7 @@ func TestFilters(t *testing.T) {
 	b.until("document.querySelectorAll('tbody tr').length === 1")
 	b.visit("/tasks?tenant=speech&q=asr")
 	b.until("document.querySelectorAll('tbody tr').length === 4")
-	b.visit("/queue?q=reserve+nothing+like+it")
+	b.visit("/tasks?state=queued&q=reserve+nothing+like+it")
 	b.sees("No task matches the filters")
 	b.exec("history.back()")
 	b.at("/tasks?tenant=speech&q=asr")

@@ -54,7 +54,7 @@ func TestModelTimeline(t *testing.T) {
 	chromium(t)
 	p := serve(t, "1x5xH100-80GB", "")
 	for _, s := range []screen{desktop, {phone.width, 1800, "dark"}} {
-		b := open(t, p, s, p.token, "/queue")
+		b := open(t, p, s, p.token, "/tasks?state=queued")
 		b.sees("The queue is empty")
 		b.exec(fmt.Sprintf(`const real = fetch, answers = %s; window.fetch = async (url, options) => {
 			const answer = answers[url.split('?')[0]]
@@ -84,7 +84,7 @@ func TestModelTimeline(t *testing.T) {
 		b.sees("20 / –")
 		b.visit("/models?q=onerror")
 		b.until("document.querySelectorAll('.phases').length === 1 && document.querySelectorAll('.swaplane .swap:not(.faded)').length === 2 && !document.querySelector('main img')")
-		b.visit("/savings")
+		b.visit("/usage")
 		b.until("document.querySelector('.plot .line')?.getAttribute('d').split('L').length === 80")
 		check("model-savings", "88 %", "64 %", "97 %")
 		b.checkConsole()

@@ -14,9 +14,9 @@ func TestPaths(t *testing.T) {
 	api := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusTeapot) })
 	h := web.New(api)
 	for path, want := range map[string]string{
-		"/": "text/html", "/queue": "text/html", "/tasks": "text/html", "/tasks/12": "text/html", "/page/main.js": "text/javascript", "/page/style.css": "text/css", "/page/icon.svg": "image/svg+xml",
-		"/chat": "text/html", "/usage": "text/html", "/savings": "text/html", "/calendar": "text/html", "/models/load": "",
-		"/v1/tasks": "", "/healthz": "", "/openapi.yaml": "", "/nothing": "", "/tasks/": "", "/tasks/x": "", "/queue/1": "", "/page/": "", "/page/../web.go": "", "/page/index": "",
+		"/": "text/html", "/tasks": "text/html", "/tasks/12": "text/html", "/page/main.js": "text/javascript", "/page/style.css": "text/css", "/page/icon.svg": "image/svg+xml",
+		"/chat": "text/html", "/usage": "text/html", "/bookings": "text/html", "/queue": "", "/models/load": "",
+		"/v1/tasks": "", "/healthz": "", "/openapi.yaml": "", "/nothing": "", "/tasks/": "", "/tasks/x": "", "/chat/1": "", "/page/": "", "/page/../web.go": "", "/page/index": "",
 	} {
 		w := httptest.NewRecorder()
 		h.ServeHTTP(w, httptest.NewRequest(http.MethodGet, path, nil))

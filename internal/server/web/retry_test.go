@@ -52,7 +52,7 @@ func TestRetriesAndDrafts(t *testing.T) {
 	b.visit("/submit")
 	b.until("document.querySelector('select[name=tenant]')?.value === ''") // No tenant is preselected.
 	b.do(chromedp.SendKeys(chromedp.CSS("textarea"), "echo my draft"))
-	b.visit("/queue")
+	b.visit("/tasks?state=queued")
 	b.sees("The queue is empty")
 	b.visit("/submit")
 	b.until("document.querySelector('textarea')?.value === 'echo my draft'")

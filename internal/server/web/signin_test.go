@@ -16,7 +16,7 @@ func TestSignIn(t *testing.T) {
 	hosttest.Long(t)
 	chromium(t)
 	p := serve(t, "1x2xH100-80GB", "")
-	b := open(t, p, phone, "", "/queue")
+	b := open(t, p, phone, "", "/tasks?state=queued")
 	b.sees("gpupool open")
 	b.accessible("the sign-in form")
 	b.screenshot("door-390-light")
@@ -37,7 +37,7 @@ func TestSignIn(t *testing.T) {
 	ctx, cancel := chromedp.NewContext(b.ctx) // a second tab of the same browser profile
 	defer cancel()
 	second := &tab{t: t, ctx: ctx}
-	second.do(chromedp.Navigate(p.url + "/savings"))
+	second.do(chromedp.Navigate(p.url + "/usage"))
 	second.at("/usage")
 	second.click(".menubutton")
 	second.click("[data-key=signout]")
@@ -62,12 +62,12 @@ func TestLink(t *testing.T) {
 	ok(t, err)
 	link, err := c.OpenSession(t.Context())
 	ok(t, err)
-	b := open(t, p, phone, "", "/queue#in="+link.Token)
+	b := open(t, p, phone, "", "/tasks?state=queued#in="+link.Token)
 	b.sees("The queue is empty")
 	if at := js[string](b, "location.href"); strings.Contains(at, "gps_") {
 		t.Errorf("the link stays in the address: %s", at)
 	}
-	second := open(t, p, phone, "", "/queue#in="+link.Token)
+	second := open(t, p, phone, "", "/tasks?state=queued#in="+link.Token)
 	second.sees("run gpupool open for a new one")
 	second.ignoreErrors("401")
 	link, err = c.OpenSession(t.Context())

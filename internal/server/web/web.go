@@ -70,8 +70,7 @@ func assetName(p string) string {
 	}
 	view, rest, hasRest := strings.Cut(strings.TrimPrefix(p, "/"), "/")
 	switch view {
-	case "", "models", "chat", "usage", "submit", "keys", "bookings", "pools", "tenants", "events",
-		"queue", "calendar", "savings": // The UI redirects these three, which earlier releases had.
+	case "", "models", "chat", "usage", "submit", "keys", "bookings", "pools", "tenants", "events":
 		if !hasRest {
 			return "index.html"
 		}

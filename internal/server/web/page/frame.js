@@ -13,7 +13,7 @@ import { header } from './header.js';
 import { keys } from './keys.js';
 import { model } from './model.js';
 import { models } from './models.js';
-import { go, here, redirectOldLink } from './place.js';
+import { go, here } from './place.js';
 import { pools } from './pools.js';
 import { submit } from './submit.js';
 import { task } from './task.js';
@@ -59,7 +59,6 @@ export class Frame {
 
   show() {
     this.view?.close?.();
-    redirectOldLink();
     this.filters = el('div', { class: 'filters', role: 'search', 'aria-label': 'Filters' });
     this.readAddress();
     const { name, path } = this.at.view;

@@ -18,16 +18,6 @@ export const views = [
   { path: '/events', name: 'Events', key: 'e', menu: true, filters: ['q', 'tenant'] },
 ];
 
-const oldPaths = { '/queue': '/tasks?state=queued', '/calendar': '/bookings', '/savings': '/usage' };
-
-// redirectOldLink replaces an address of an earlier release, and keeps its filters.
-export function redirectOldLink() {
-  if (!oldPaths[location.pathname]) return;
-  const target = new URL(oldPaths[location.pathname], location.href);
-  for (const [name, value] of new URLSearchParams(location.search)) target.searchParams.set(name, value);
-  history.replaceState(null, '', target);
-}
-
 // here returns the view, its filters, and the task or model whose page it is.
 export function here() {
   const path = location.pathname;
