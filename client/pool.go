@@ -60,6 +60,11 @@ func (c *Client) UncordonGPUs(ctx context.Context, gpus []string) (apitype.Uncor
 	return fetch[apitype.Uncordoned](ctx, c, idempotentPost("/v1/gpus/uncordon", apitype.GPUNames{GPUs: gpus}))
 }
 
+// JudgeGPUs is JudgeGPU for several GPUs in one step, so that no task starts on one that is about to be drained.
+func (c *Client) JudgeGPUs(ctx context.Context, gpus []string, verb, reason string) (apitype.Uncordoned, error) {
+	return fetch[apitype.Uncordoned](ctx, c, idempotentPost("/v1/gpus/"+verb, apitype.GPUNames{GPUs: gpus, Reason: reason}))
+}
+
 // Map returns all GPUs and their slices in one compact response.
 func (c *Client) Map(ctx context.Context) (apitype.Map, error) {
 	return fetch[apitype.Map](ctx, c, get("/v1/map"))

@@ -115,9 +115,11 @@ type GPUReason struct {
 	Reason string `json:"reason,omitempty" maxLength:"512" doc:"Shown with the GPU, and to the owners of its tasks" example:"new cable"`
 }
 
-// GPUNames is the body of a request to uncordon several GPUs.
+// GPUNames is the body of a request to cordon, drain or uncordon several GPUs.
 type GPUNames struct {
 	GPUs []string `json:"gpus" nullable:"false" minItems:"1" maxItems:"100000" doc:"Numbers or UUIDs"`
+
+	Reason string `json:"reason,omitempty" maxLength:"512" doc:"Shown with the GPUs, and to the owners of their tasks" example:"new cable"`
 }
 
 // Uncordoned is the response to such a request.

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"io"
 	"maps"
-	"net/http"
 	"slices"
 	"strings"
 	"time"
@@ -101,32 +100,21 @@ func (a *app) applyAction(ctx context.Context, api *client.Client, names []strin
 
 // send returns the GPUs that the server has changed, and its reasons for refusing the others.
 func (x *gpuAction) send(ctx context.Context, api *client.Client, names []string) (updated []apitype.GPU, refused []string, _ error) {
-	if x.verb == "uncordon" && len(names) > 1 {
-		all, err := api.UncordonGPUs(ctx, names)
-		isOldServer := cmdenv.IsNotFound(err) || cmdenv.APIError(err).Status == http.StatusMethodNotAllowed
-		if err != nil && !isOldServer {
-			return []apitype.GPU{}, []string{cmdenv.Message(err)}, ctx.Err()
-		}
-		if err == nil {
-			for _, why := range all.Refused {
-				refused = append(refused, format.Printable(why))
-			}
-			return all.GPUs, refused, nil
-		}
+	var all apitype.Uncordoned
+	var err error
+	if len(names) > 1 {
+		all, err = api.JudgeGPUs(ctx, names, x.verb, x.reason)
+	} else { // The audit log then has the GPU in its path.
+		all.GPUs = make([]apitype.GPU, 1)
+		all.GPUs[0], err = api.JudgeGPU(ctx, names[0], x.verb, x.reason)
 	}
-	updated = []apitype.GPU{}
-	for _, name := range names {
-		// JudgeGPU is the API call that cordons, drains or uncordons a GPU.
-		switch g, err := api.JudgeGPU(ctx, name, x.verb, x.reason); {
-		case ctx.Err() != nil:
-			return nil, nil, ctx.Err()
-		case err != nil:
-			refused = append(refused, cmdenv.Message(err))
-		default:
-			updated = append(updated, g)
-		}
+	if err != nil {
+		return []apitype.GPU{}, []string{cmdenv.Message(err)}, ctx.Err()
 	}
-	return updated, refused, nil
+	for _, why := range all.Refused {
+		refused = append(refused, format.Printable(why))
+	}
+	return all.GPUs, refused, nil
 }
 
 // writeWarnings prints each warning once, with the GPUs that have it.

@@ -49,17 +49,19 @@ func (hw *hardware) setOperatorVerdict(ev SetGPUVerdict) error {
 	return nil
 }
 
-// UncordonGPUs uncordons GPUs in one Step. One by one, only narrow tasks would fit until the last, and they would pass a
-// wide one. A GPU that is refused does not keep the others out of service.
-type UncordonGPUs struct {
-	GPUs []int
-	By   string
+// SetGPUVerdicts is SetGPUVerdict for several GPUs in one Step. Drained one by one, a task would restart on each of the
+// others. Uncordoned one by one, only narrow tasks would fit until the last, and they would pass a wide one. A GPU that is
+// refused does not hold up the others.
+type SetGPUVerdicts struct {
+	GPUs       []int
+	Action     gpu.Verdict
+	Reason, By string
 }
 
-func (ev UncordonGPUs) apply(e *Engine) {
+func (ev SetGPUVerdicts) apply(e *Engine) {
 	e.out.RefusedGPUs = map[int]error{}
 	for _, n := range ev.GPUs {
-		if err := e.hardware.setOperatorVerdict(SetGPUVerdict{GPU: n, Action: gpu.VerdictNone, By: ev.By}); err != nil {
+		if err := e.hardware.setOperatorVerdict(SetGPUVerdict{GPU: n, Action: ev.Action, Reason: ev.Reason, By: ev.By}); err != nil {
 			e.out.RefusedGPUs[n] = err
 		}
 	}

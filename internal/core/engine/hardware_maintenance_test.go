@@ -26,11 +26,11 @@ func TestUncordonInOneStep(t *testing.T) {
 	l := newMembersLab(t, 1)
 	l.judge(gpu.VerdictCordon, 0, 1, 2, 3)
 	wide, narrow := l.start("ann", 4, 0), l.start("ann", 1, 0)
-	l.step(UncordonGPUs{GPUs: []int{0, 1, 99, 2, 3}})
+	l.step(SetGPUVerdicts{GPUs: []int{0, 1, 99, 2, 3}})
 	if !wide.IsRunning() || !narrow.IsQueued() {
 		t.Errorf("the wide task is %s, and the later one %s", wide.State, narrow.State)
 	}
-	if out := l.e.Step(l.now, UncordonGPUs{GPUs: []int{0, 99}}); len(out.RefusedGPUs) != 1 || out.RefusedGPUs[99] == nil {
+	if out := l.e.Step(l.now, SetGPUVerdicts{GPUs: []int{0, 99}}); len(out.RefusedGPUs) != 1 || out.RefusedGPUs[99] == nil {
 		t.Errorf("refused %v, want only the unknown GPU", out.RefusedGPUs)
 	}
 }
@@ -43,7 +43,7 @@ func TestBookingLeavesAnUnusableGPU(t *testing.T) {
 		l.isBooked([]int{1, 2}, nil)
 		l.judge(gpu.VerdictCordon, 3, 2, 1)
 		l.isBooked([]int{1, 2}, []int{1, 2})
-		l.step(UncordonGPUs{GPUs: []int{0, 1, 2, 3}})
+		l.step(SetGPUVerdicts{GPUs: []int{0, 1, 2, 3}})
 		l.isBooked([]int{1, 2}, nil)
 	}
 }

@@ -79,6 +79,8 @@ var matrix = map[string]struct {
 	"cordon-gpu":       {at("/v1/gpus/63/cordon"), `{"reason":"x"}`, 403, 403, 403, 403, 200, 200},
 	"drain-gpu":        {at("/v1/gpus/63/drain"), "", 403, 403, 403, 403, 200, 200},
 	"uncordon-gpu":     {at("/v1/gpus/63/uncordon"), "", 403, 403, 403, 403, 200, 200},
+	"cordon-gpus":      {at("/v1/gpus/cordon"), `{"gpus":["63"]}`, 403, 403, 403, 403, 200, 200},
+	"drain-gpus":       {at("/v1/gpus/drain"), `{"gpus":["63"]}`, 403, 403, 403, 403, 200, 200},
 	"uncordon-gpus":    {at("/v1/gpus/uncordon"), `{"gpus":["63"]}`, 403, 403, 403, 403, 200, 200},
 	"get-map":          {at("/v1/map"), "", 200, 200, 200, 200, 200, 200},
 	"set-pool-mode":    {at("/v1/pools/main/mode"), `{"mode":"dynamic"}`, 403, 403, 403, 403, 200, 200},

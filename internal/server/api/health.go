@@ -15,12 +15,19 @@ import (
 // healthRoutes registers cordon, drain and uncordon.
 func (s *poolAPI) healthRoutes(g group) {
 	for _, action := range []struct {
-		name, summary string
-		verdict       gpu.Verdict
+		name                      string
+		verdict                   gpu.Verdict
+		summary, summaryOfSeveral string
 	}{
-		{"cordon", "Mark a GPU unschedulable; running tasks continue", gpu.VerdictCordon},
-		{"drain", "Drain a GPU: its tasks are stopped within their grace period and requeued, and its leases cannot be renewed", gpu.VerdictDrain},
-		{"uncordon", "Make a cordoned or drained GPU schedulable again, unless it is unhealthy itself", gpu.VerdictNone},
+		{"cordon", gpu.VerdictCordon, "Mark a GPU unschedulable; running tasks continue", "Cordon several GPUs in one step"},
+		{
+			"drain", gpu.VerdictDrain, "Drain a GPU: its tasks are stopped within their grace period and requeued, and its leases cannot be renewed",
+			"Drain several GPUs in one step, so that no task restarts on one of them",
+		},
+		{
+			"uncordon", gpu.VerdictNone, "Make a cordoned or drained GPU schedulable again, unless it is unhealthy itself",
+			"Uncordon several GPUs in one step, so that a task that needs them all keeps its place",
+		},
 	} {
 		register(g, op{
 			id:      action.name + "-gpu",
@@ -37,19 +44,21 @@ func (s *poolAPI) healthRoutes(g group) {
 				}
 				return s.setVerdict(ctx, in.GPU, ev)
 			})
+		register(g, op{
+			id:        action.name + "-gpus",
+			route:     "POST /v1/gpus/" + action.name,
+			summary:   action.summaryOfSeveral,
+			maxValues: 100_003, // the longest list that the schema allows, in its object
+		}, func(ctx context.Context, in *struct{ Body apitype.GPUNames }) (*response[apitype.Uncordoned], error) {
+			return s.setVerdicts(ctx, in.Body.GPUs, engine.SetGPUVerdicts{Action: action.verdict, Reason: in.Body.Reason, By: callerFrom(ctx).String()})
+		})
 	}
-	register(g, op{
-		id:        "uncordon-gpus",
-		route:     "POST /v1/gpus/uncordon",
-		summary:   "Uncordon several GPUs in one step, so that a task that needs them all keeps its place",
-		maxValues: 100_002, // the longest list that the schema allows, in its object
-	}, s.uncordonGPUs)
 }
 
-func (s *poolAPI) uncordonGPUs(ctx context.Context, in *struct{ Body apitype.GPUNames }) (*response[apitype.Uncordoned], error) {
+// setVerdicts is setVerdict for several GPUs.
+func (s *poolAPI) setVerdicts(ctx context.Context, names []string, ev engine.SetGPUVerdicts) (*response[apitype.Uncordoned], error) {
 	out := apitype.Uncordoned{GPUs: []apitype.GPU{}}
-	ev := engine.UncordonGPUs{By: callerFrom(ctx).String()}
-	for _, name := range in.Body.GPUs {
+	for _, name := range names {
 		if g, err := s.Loop.GPU(scopeOf(ctx), name); err != nil {
 			out.Refused = append(out.Refused, err.Error())
 		} else if !slices.Contains(ev.GPUs, g.GPU) {
@@ -68,7 +77,9 @@ func (s *poolAPI) uncordonGPUs(ctx context.Context, in *struct{ Body apitype.GPU
 			continue
 		}
 		out.GPUs = append(out.GPUs, g)
-		rec.warning = cmp.Or(rec.warning, g.Warning)
+		if ev.Action == gpu.VerdictNone {
+			rec.warning = cmp.Or(rec.warning, g.Warning)
+		}
 	}
 	rec.object = truncate(work.GPUList(ev.GPUs), 512)
 	return respond(out, nil)

@@ -55,8 +55,8 @@ func roleRuleOf(id string) rule {
 		return rule{minRole: asTenant}
 	case "model-host", "put-model", "delete-model", "update-model", "load-model", "unload-model", "model-logs",
 		"undo-model", "restart-model", "export-models", "model-files",
-		"sleep-model", "delete-host", "cordon-gpu", "drain-gpu", "uncordon-gpu", "uncordon-gpus", "set-pool-mode", "start-rollout",
-		"stop-rollout":
+		"sleep-model", "delete-host", "cordon-gpu", "drain-gpu", "uncordon-gpu", "cordon-gpus", "drain-gpus", "uncordon-gpus",
+		"set-pool-mode", "start-rollout", "stop-rollout":
 		return rule{minRole: asOperator, allTenants: true}
 	}
 	return rule{minRole: asAdmin, allTenants: true}

@@ -35,7 +35,7 @@ type Reply struct {
 	Refused  []engine.RenewalFailure // for engine.RenewAll
 	Warnings []string                // for engine.AdminChange
 
-	RefusedGPUs map[int]error // for engine.UncordonGPUs
+	RefusedGPUs map[int]error // for engine.SetGPUVerdicts
 }
 
 // Batch is the result of a group of events. Its slices are valid until the next Apply.
