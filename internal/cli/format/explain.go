@@ -82,8 +82,14 @@ func Explanation(x apitype.Explanation, now time.Time) []string {
 
 // arrayProgress counts the tasks of an array by state.
 func arrayProgress(p apitype.Progress) string {
-	// Failed includes the expired and cancelled tasks, which are listed separately.
-	text := fmt.Sprintf("%d done, %d failed, ", p.Succeeded, p.Failed-p.Expired-p.Cancelled)
+	// Failed includes the four counts that are listed separately.
+	text := fmt.Sprintf("%d done, %d failed, ", p.Succeeded, p.Failed-p.Expired-p.Cancelled-p.Recovered-p.Rerunning)
+	if p.Recovered > 0 {
+		text += fmt.Sprintf("%d done in a rerun, ", p.Recovered)
+	}
+	if p.Rerunning > 0 {
+		text += fmt.Sprintf("%d being rerun, ", p.Rerunning)
+	}
 	if p.Expired > 0 {
 		text += fmt.Sprintf("%d expired, ", p.Expired)
 	}

@@ -26,9 +26,8 @@ type admission struct {
 // maxArrayBytes bounds what one array submission writes to the journal, which stores the full spec of each task.
 const maxArrayBytes = 64 << 20
 
-// submit validates a submission and creates its tasks from a copy of s. For a rerun, rerunOf lists the ended task that
-// each new task replaces; otherwise it is empty.
-func (ad *admission) submit(s *work.Spec, rerunOf []work.TaskID) error {
+// submit validates a submission and creates its tasks from a copy of s. rerun is nil unless they replace ended ones.
+func (ad *admission) submit(s *work.Spec, rerun *Rerun) error {
 	// An adopted task stands for Kubernetes pods that another controller has created. Rejecting its priority would leave
 	// those pods pending, so lower the priority instead.
 	if p := ad.pools.byName[s.Pool]; s.AdoptedWorkload != "" && p != nil && p.checkPriority(s) != nil {
@@ -75,7 +74,7 @@ func (ad *admission) submit(s *work.Spec, rerunOf []work.TaskID) error {
 	if err := ad.checkQueueCapacity(p, s, n); err != nil {
 		return err
 	}
-	ad.accept(p, s, n, rerunOf)
+	ad.accept(p, s, n, rerun)
 	return nil
 }
 
@@ -188,7 +187,7 @@ func (ad *admission) handleDuplicate(t *Task, s *work.Spec) error {
 }
 
 // accept creates the n tasks of a submission.
-func (ad *admission) accept(p *pool, s *work.Spec, n int, rerunOf []work.TaskID) {
+func (ad *admission) accept(p *pool, s *work.Spec, n int, rerun *Rerun) {
 	stored := new(*s)
 	// A submission and a stored spec encode the queue TTL differently. A submitted 0 selects the pool's default, and is
 	// stored as that default. A negative TTL means no limit, and is stored as 0.
@@ -197,11 +196,10 @@ func (ad *admission) accept(p *pool, s *work.Spec, n int, rerunOf []work.TaskID)
 
 	first := ad.taskStore.lastID + 1
 	ad.out.Task = first
-	f := Submitted{
-		Task:       first,
-		Spec:       stored,
-		Prediction: ad.predictor.forecast.Predict(forecastJob(stored, forecast.HashCommand(stored.Command))),
+	predict := func(s *work.Spec) forecast.Prediction {
+		return ad.predictor.forecast.Predict(forecastJob(s, forecast.HashCommand(s.Command)))
 	}
+	f := Submitted{Task: first, Spec: stored, Prediction: predict(stored)}
 	for i := range n {
 		if s.Array != nil {
 			f.Task = first + work.TaskID(i)
@@ -216,8 +214,12 @@ func (ad *admission) accept(p *pool, s *work.Spec, n int, rerunOf []work.TaskID)
 			singleMember.TTL = max(s.TTL, 0)
 			f.Spec = &singleMember
 		}
-		if len(rerunOf) > 0 {
-			f.RerunOf = rerunOf[i]
+		if rerun != nil {
+			f.RerunOf = rerun.Replaces[i]
+		}
+		if rerun != nil && rerun.Own != nil && rerun.Own[i] != ownSettings(f.Spec) {
+			f.Spec = rerun.Own[i].applyTo(stored)
+			f.Prediction = predict(f.Spec)
 		}
 		ad.emit(f)
 	}

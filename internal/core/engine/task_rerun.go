@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"slices"
 	"strconv"
+	"time"
 
 	"github.com/gpupool/gpupool/internal/core/work"
 )
@@ -19,6 +20,35 @@ type Rerun struct {
 	Spec     work.Spec
 	Replaces []work.TaskID // the ended tasks, in the order of the new ones
 	Omitted  int           // failed and expired tasks of the array that did not fit into this rerun
+	Own      []OwnSettings // of each new task, in place of those of Spec; may be nil
+}
+
+// OwnSettings are those in which the tasks of an array can differ, because they were changed after its submission.
+type OwnSettings struct {
+	MaxRuntime time.Duration
+	Priority   work.Priority
+}
+
+// ownSettings returns what a task's rerun keeps. An operator's exemption from the pool's limit does not carry over.
+func ownSettings(s *work.Spec) OwnSettings {
+	if s.RuntimeLimitExempt {
+		return OwnSettings{Priority: s.Priority}
+	}
+	return OwnSettings{s.MaxRuntime, s.Priority}
+}
+
+// applyTo returns s if it has these settings, and otherwise a copy that does.
+func (o OwnSettings) applyTo(s *work.Spec) *work.Spec {
+	if o != ownSettings(s) {
+		s = new(*s)
+		s.MaxRuntime, s.Priority = o.MaxRuntime, o.Priority
+	}
+	return s
+}
+
+// HasHighPriority reports whether any of the new tasks has it.
+func (ev Rerun) HasHighPriority() bool {
+	return ev.Spec.Priority == work.High || slices.ContainsFunc(ev.Own, func(o OwnSettings) bool { return o.Priority == work.High })
 }
 
 func (ev Rerun) apply(e *Engine) { e.out.Err = e.admission.rerun(ev) }
@@ -28,7 +58,7 @@ func (ad *admission) rerun(ev Rerun) error {
 	if ev.Spec.Array != nil {
 		size = ev.Spec.Array.Size()
 	}
-	if size != len(ev.Replaces) {
+	if size != len(ev.Replaces) || ev.Own != nil && size != len(ev.Own) {
 		return work.Invalidf("a rerun of %d tasks submits %d: the numbers must match", len(ev.Replaces), size)
 	}
 	for _, id := range ev.Replaces {
@@ -38,8 +68,22 @@ func (ad *admission) rerun(ev Rerun) error {
 	}
 	// The rerun keeps its time limit. If it has none, its user may have asked for the maximum.
 	ad.addDefaults(&ev.Spec, true /* statesTimeLimit */)
-	return ad.submit(&ev.Spec, ev.Replaces)
+	if p := ad.pools.byName[ev.Spec.Pool]; p != nil {
+		for _, own := range ev.Own {
+			if err := p.validateTimeLimit(own.applyTo(&ev.Spec)); err != nil {
+				return err
+			}
+		}
+	}
+	return ad.submit(&ev.Spec, &ev)
 }
+
+// NewestRerun returns the last retained task that was submitted in place of t, or t itself.
+func (e *Engine) NewestRerun(t *Task) *Task { return e.admission.newestRerun(t) }
+
+// AwaitsRerun reports whether a rerun of its whole array would include a task that NewestRerun has returned. If that still
+// has a RerunTask, it was rerun by a task that is no longer retained.
+func (t *Task) AwaitsRerun() bool { return t.RerunTask == 0 && t.State.Rerunnable(t.Reason.Code) }
 
 // newestRerun is the last task that was submitted in place of t, or t itself.
 func (ad *admission) newestRerun(t *Task) *Task {
@@ -50,7 +94,7 @@ func (ad *admission) newestRerun(t *Task) *Task {
 }
 
 // planRerun prepares the resubmission of an ended task. With wholeArray it includes all failed and expired tasks of its
-// job array. They keep their indices, and the array's limit on how many run at once.
+// job array. They keep their indices and OwnSettings, and the array's limit on how many run at once.
 func (ad *admission) planRerun(t *Task, wholeArray bool) (Rerun, error) {
 	switch {
 	case t.Spec.IsExternalLease():
@@ -81,6 +125,7 @@ func (ad *admission) planRerun(t *Task, wholeArray bool) (Rerun, error) {
 	}
 	for _, x := range tasks {
 		ev.Replaces = append(ev.Replaces, x.ID)
+		ev.Own = append(ev.Own, ownSettings(x.Spec))
 	}
 
 	// Clear what applied only to the original submission, such as its idempotency key.
@@ -93,10 +138,7 @@ func (ad *admission) planRerun(t *Task, wholeArray bool) (Rerun, error) {
 	if s.Deadline <= ad.now {
 		s.Deadline = 0
 	}
-	if s.RuntimeLimitExempt { // an operator's exemption does not carry over to the rerun
-		s.RuntimeLimitExempt = false
-		s.MaxRuntime = 0
-	}
+	s.MaxRuntime, s.RuntimeLimitExempt = ev.Own[0].MaxRuntime, false
 
 	// These two kinds of dependency do not require success, so a failed one is no obstacle.
 	s.AfterSingle = nil
@@ -129,8 +171,7 @@ func (ad *admission) rerunnable(t *Task, wholeArray bool) (out []*Task, err erro
 			t.ID, t.State)
 	}
 	for _, id := range ad.arrays[t.Array].tasks {
-		// If the newest rerun still has a RerunTask, it was rerun by a task that is no longer retained.
-		if x := ad.newestRerun(ad.tasks[id]); x.RerunTask == 0 && x.State.Rerunnable(x.Reason.Code) {
+		if x := ad.newestRerun(ad.tasks[id]); x.AwaitsRerun() {
 			out = append(out, x)
 		}
 	}

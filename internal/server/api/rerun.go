@@ -1,9 +1,11 @@
 package api
 
 import (
+	"cmp"
 	"context"
 
 	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/core/engine"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/server/loop/query"
 )
@@ -30,6 +32,15 @@ func (s *taskAPI) rerunnableTask(ctx context.Context, id work.TaskID) (query.Tas
 	return t, s.checkMayEnter(callerFrom(ctx), t)
 }
 
+// checkRerunPriority is checkAdmission's rule for the tasks that have a priority of their own.
+func (s *taskAPI) checkRerunPriority(c caller, ev engine.Rerun) error {
+	if !ev.HasHighPriority() || c.seesAllTenants() {
+		return nil
+	}
+	ev.Spec.Priority = work.High
+	return s.Loop.CheckPriority(&ev.Spec)
+}
+
 // rerunTask submits an ended task again.
 func (s *taskAPI) rerunTask(ctx context.Context, in *struct {
 	IDPath
@@ -50,7 +61,7 @@ func (s *taskAPI) rerunTask(ctx context.Context, in *struct {
 		ev.Spec.ByOwner, ev.Spec.ByAdmin = false, false
 	}
 	ev.Spec.ByToken = callerFrom(ctx).token()
-	if err := s.checkAdmission(callerFrom(ctx), &ev.Spec); err != nil {
+	if err := cmp.Or(s.checkAdmission(callerFrom(ctx), &ev.Spec), s.checkRerunPriority(callerFrom(ctx), ev)); err != nil {
 		return nil, err
 	}
 	if err := s.RequireGroups(ctx, ev.Spec.Tenant); err != nil {
