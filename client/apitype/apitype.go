@@ -267,6 +267,7 @@ type Task struct {
 	ExpectedStartLate *time.Time `json:"expected_start_late,omitempty" doc:"Pessimistic (p90) start estimate, based on similar tasks; absent if unknown"`
 	StartBy           *time.Time `json:"start_by,omitempty" doc:"Latest start in the present order, from time limits. If present, expected_start is no estimate: show this instead"`
 	MayStartSooner    bool       `json:"may_start_sooner,omitempty" doc:"A task of unknown length could end before expected_start"`
+	ExpiresFirst      bool       `json:"expires_first,omitempty" doc:"Its queue TTL ends before start_by, or else before expected_start, so it may never start"`
 
 	OnIdle    string            `json:"on_idle,omitempty" doc:"Action when its GPUs are idle; absent if the pool's policy applies"`
 	OnResize  string            `json:"on_resize,omitempty" doc:"How it is resized; absent if only in place"`
@@ -296,6 +297,11 @@ type Reservation struct {
 	At       *time.Time `json:"at,omitempty" doc:"When enough GPUs are expected to be free; absent if unknown"`
 	GPUs     []int      `json:"gpus" nullable:"false" doc:"Numbers of the reserved GPUs"`
 	Yielding int        `json:"yielding,omitempty" doc:"Number of tasks being preempted for it"`
+}
+
+// Attempts lists the attempts of a task whose output is retained.
+type Attempts struct {
+	Items []uint32 `json:"items" nullable:"false" doc:"Their numbers, for the parameter attempt of its logs: oldest first, among its last 2,000"`
 }
 
 // Progress counts the tasks of an array by state.

@@ -39,6 +39,8 @@ type ReportRow struct {
 	HeldIdle      float64 `json:"held_idle_gpu_hours" doc:"Allocated GPU hours in which the task was idle or being parked"`
 	HeldUnknown   float64 `json:"held_unknown_gpu_hours" doc:"Allocated GPU hours without utilisation samples"`
 
+	HeldIdleShare *float64 `json:"held_idle_share,omitempty" doc:"Idle part of the allocated hours that were measured, from 0 to 1; absent if none were"`
+
 	StaticPeak int      `json:"static_gpus_peak" doc:"Peak GPUs under static allocation; for several pools or tenants, the sum of their peaks"`
 	StaticMean float64  `json:"static_gpus_mean" doc:"Mean GPUs under static allocation"`
 	InUsePeak  *int     `json:"in_use_gpus_peak,omitempty" doc:"Peak GPUs with any allocation; for pools only, because tenants may share a GPU"`
@@ -55,4 +57,12 @@ type ReportRow struct {
 	Moves      int     `json:"moves" doc:"Parks, resizes and restarts of running tasks"`
 	MoveFailed int     `json:"moves_failed"`
 	Preempted  int     `json:"preempted"`
+}
+
+// IdleShare returns the idle part of the hours that were measured, or nil if none were.
+func IdleShare(idle, all, unknown float64) *float64 {
+	if all <= unknown {
+		return nil
+	}
+	return new(idle / (all - unknown))
 }

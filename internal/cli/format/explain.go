@@ -171,7 +171,7 @@ func (out *lines) explainQueued(x apitype.Explanation, now time.Time) {
 	}
 	if t.WaitsUntil != nil { // This is when its queue TTL runs out.
 		out.addf("expires at %s, if it is still queued behind other tenants", Until(*t.WaitsUntil, now))
-		if t.StartBy != nil && t.StartBy.After(*t.WaitsUntil) {
+		if t.ExpiresFirst {
 			out.addf("it may expire before it can start; to let it wait: gpupool task set %d --ttl none", t.ID)
 		}
 	}

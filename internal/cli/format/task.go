@@ -99,6 +99,8 @@ func StartTime(t apitype.Task, now time.Time) string {
 		return ""
 	case t.Reason.Code == string(work.WaitBegin) && t.Begin != nil:
 		return Clock(*t.Begin, now)
+	case t.ExpiresFirst:
+		return "may expire"
 	case t.StartBy != nil:
 		return "by " + Clock(*t.StartBy, now)
 	case t.ExpectedStart == nil:

@@ -270,13 +270,13 @@ func percent(x, total float64) string {
 
 // idleShare is the idle percentage of the measured time, or unknown if none was measured.
 func idleShare(idle, all, unknown float64) string {
-	switch known := all - unknown; {
+	switch share := apitype.IdleShare(idle, all, unknown); {
 	case all == 0:
 		return ""
-	case known <= 0:
+	case share == nil:
 		return "unknown"
 	default:
-		return percent(idle, known)
+		return percent(*share, 1)
 	}
 }
 

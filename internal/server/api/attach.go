@@ -38,6 +38,7 @@ func (s *streamAPI) routes() {
 		streamType: "text/plain",
 		summary:    "Read a task member's output",
 	}, s.taskLogs)
+	register(g, op{id: "task-attempts", route: "GET /v1/tasks/{id}/attempts", summary: "List the attempts of a task that have output"}, s.taskAttempts)
 	register(g, op{
 		id:        "attach-task",
 		route:     "GET /v1/tasks/{id}/attach",

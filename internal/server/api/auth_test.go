@@ -39,6 +39,8 @@ var matrix = map[string]struct {
 	"get-task":         {task(""), "", 404, 200, 200, 200, 200, 200},
 	"cancel-task":      {task(""), "", 404, 200, 403, 403, 200, 200},
 	"explain-task":     {task("/explain"), "", 404, 200, 200, 200, 200, 200},
+	"task-attempts":    {task("/attempts"), "", 404, 200, 200, 200, 200, 200},
+	"booking-outlook":  {at("/v1/booking-outlook"), "", 200, 200, 200, 200, 200, 200},
 	"task-use":         {task("/use"), "", 404, 200, 200, 200, 200, 200},
 	"task-overview":    {at("/v1/task-overview"), "", 200, 200, 200, 200, 200, 200},
 	"rejected-pods":    {at("/v1/rejected-pods"), "", 200, 200, 200, 200, 200, 200},

@@ -106,6 +106,31 @@ func (s *streamAPI) taskLogs(ctx context.Context, in *logQuery) (*huma.StreamRes
 	}}, nil
 }
 
+// taskAttempts lists the attempts that have a log. An epoch in which the task only woke, or never started, has none.
+func (s *streamAPI) taskAttempts(ctx context.Context, in *struct {
+	IDPath
+	Member int `query:"member" minimum:"0" doc:"Index of the gang member"`
+}) (*response[apitype.Attempts], error) {
+	const maxEpochs = 2000
+	lr := &logReader{s: s.server, logQuery: logQuery{IDPath: in.IDPath, Member: in.Member}}
+	t, err := lr.status(ctx, s.storedTask)
+	if err != nil {
+		return nil, err
+	}
+	out := apitype.Attempts{Items: []uint32{}}
+	for epoch := max(t.ProcessEpoch, maxEpochs) - maxEpochs + 1; epoch <= t.ProcessEpoch; epoch++ {
+		log, err := s.Logs.Logs(ctx, runner.ID{Task: uint64(in.ID), Epoch: epoch, Member: in.Member}, runner.LogOptions{TailBytes: 1})
+		if errors.Is(err, fs.ErrNotExist) {
+			continue
+		} else if err != nil {
+			return nil, err
+		}
+		log.Close()
+		out.Items = append(out.Items, epoch)
+	}
+	return respond(out, nil)
+}
+
 // describeGaps says how much is missing from what a log is about to return, or returns "". The log may be nil.
 func describeGaps(l runner.Log) string {
 	gaps, ok := l.(runner.GapCounter)

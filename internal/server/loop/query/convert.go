@@ -1,6 +1,7 @@
 package query
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"math"
@@ -154,6 +155,8 @@ func setExpectedStart(t *apitype.Task, at engine.StartEstimate) {
 	if t.ExpectedStart != nil {
 		t.ExpectedStartLate = knownTime(at.Late)
 	}
+	start := cmp.Or(t.StartBy, t.ExpectedStart)
+	t.ExpiresFirst = start != nil && t.WaitsUntil != nil && start.After(*t.WaitsUntil)
 }
 
 // expectedStart leaves out a time that is neither an estimate nor comes with a bound.

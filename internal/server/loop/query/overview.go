@@ -102,13 +102,15 @@ func (r Reader) foldTasks(scope Scope, f OverviewFilter) apitype.TaskOverview {
 // selector returns a function that reports whether a task is visible and matches the filter.
 func (f OverviewFilter) selector(scope Scope) func(*engine.Task) bool {
 	basic, states := TaskFilter{Tenant: f.Tenant, Pool: f.Pool}, parseStates(f.State)
-	words := strings.Fields(strings.ToLower(f.Search))
+	words := searchWords(f.Search)
 	return func(t *engine.Task) bool {
 		own := scope.includesTask(t)
 		visible := own || scope.WholeQueue && !t.HasEnded()
 		return visible && (f.Array == 0 || t.Array == f.Array) && basic.matches(t, states) && hasWords(t, words, own)
 	}
 }
+
+func searchWords(search string) []string { return strings.Fields(strings.ToLower(search)) }
 
 // hasWords searches a name and a command only for their owner, because a match would reveal them.
 func hasWords(t *engine.Task, words []string, own bool) bool {
@@ -157,6 +159,9 @@ func (r Reader) NextGPU(pool, tenant string) apitype.NextGPU {
 	}
 	if out.Available == 0 {
 		out.Start, out.StartBy, out.MayStartSooner = expectedStart(next.Start), knownTime(next.Start.AtLatest), next.Start.MaybeSooner
+	}
+	if start := cmp.Or(out.StartBy, out.Start); start != nil && next.TTL > 0 {
+		out.ExpiresFirst = start.After(st.liveNow().Add(next.TTL).Std())
 	}
 	return out
 }

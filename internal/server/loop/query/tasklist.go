@@ -25,6 +25,7 @@ type TaskFilter struct {
 	Tenant   string    `query:"tenant" maxLength:"128"`
 	Pool     string    `query:"pool" maxLength:"128"`
 	Name     string    `query:"name" maxLength:"256"`
+	Search   string    `query:"search" maxLength:"256" doc:"Words that must all occur in the ID, tenant, user, name or command"`
 	Token    string    `query:"token" maxLength:"64" doc:"Only the tasks that the token with this ID has submitted, directly or through other tasks"`
 	Order    string    `query:"order" enum:"asc,desc" default:"asc" doc:"Order by ID: oldest or newest first"`
 	ID       []uint64  `query:"id,explode" maxItems:"10000" doc:"Only these tasks, repeated; the first task of an array stands for all of it"`
@@ -51,7 +52,7 @@ func (r Reader) Tasks(scope Scope, f TaskFilter, cursor uint64, limit int) []api
 }
 
 func (r Reader) findTasks(scope Scope, f TaskFilter, cursor uint64, limit int) []apitype.Task {
-	wanted := parseStates(f.State)
+	wanted, words := parseStates(f.State), searchWords(f.Search)
 	// A filter by name or token would reveal those of other tenants' tasks.
 	showOtherTenants := f.Everyone && f.Name == "" && f.Token == "" && scope.LocalUser
 	st := r.lock()
@@ -59,7 +60,7 @@ func (r Reader) findTasks(scope Scope, f TaskFilter, cursor uint64, limit int) [
 	var found []*engine.Task
 	for t := range st.afterCursor(f, cursor) {
 		visible := scope.includesTask(t) || showOtherTenants && !t.HasEnded()
-		if visible && f.matches(t, wanted) {
+		if visible && f.matches(t, wanted) && hasWords(t, words, scope.includesTask(t)) {
 			found = append(found, t)
 		}
 		if len(found) > limit {
@@ -152,6 +153,7 @@ func redacted(t apitype.Task) apitype.Task {
 		ExpectedStartLate: t.ExpectedStartLate,
 		StartBy:           t.StartBy,
 		MayStartSooner:    t.MayStartSooner,
+		ExpiresFirst:      t.ExpiresFirst,
 		Array:             t.Array,
 		Index:             t.Index,
 		Size:              t.Size,
