@@ -109,6 +109,12 @@ const FieldDependencies = "dependencies"
 
 func (e *Error) Error() string { return e.Msg }
 
+// In sets the error's Field, and returns it.
+func (e *Error) In(field string) *Error {
+	e.Field = field
+	return e
+}
+
 // Errorf returns an Error with a formatted message.
 func Errorf(c Code, format string, args ...any) *Error {
 	return &Error{Code: c, Msg: fmt.Sprintf(format, args...)}

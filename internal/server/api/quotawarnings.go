@@ -34,8 +34,8 @@ func QuotaWarnings(l *loop.Loop, tenants []work.Tenant) (out []string) {
 		}
 		isNew := t.Name != work.TenantDefaultsName && work.TenantNamed(t.Name) != work.NamesakeTenant && !slices.Contains(known, t.Name)
 		if isNew && !work.IsGroup(t.Name) && !onKubernetes && !people.Exists(t.Name) {
-			out = append(out, fmt.Sprintf("this machine has no user or group named %s, so only tokens can use that tenant; known tenants: %s; local users: %s",
-				t.Name, abbreviate(known), abbreviate(people.Logins())))
+			out = append(out, fmt.Sprintf("this machine has no user or group named %s, so that tenant's members need single sign-on or a token: "+
+				"gpupool tokens create --tenant %[1]s; known tenants: %s", t.Name, abbreviate(known)))
 		}
 	}
 	return slices.Concat(out, beyondLimits(l, tenants), guaranteesBeyondGPUs(l, tenants))

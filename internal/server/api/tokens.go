@@ -107,6 +107,9 @@ func (s *tokenAPI) makeToken(ctx context.Context, in *struct{ Body apitype.Token
 }
 
 func (s *tokenAPI) issueToken(ctx context.Context, spec apitype.TokenSpec) (issued apitype.NewToken, err error) {
+	if spec.Name != "" && strings.TrimSpace(spec.Name) == "" {
+		return issued, work.Invalidf("expected a name that says what the token is for, got only spaces").In("name")
+	}
 	now := s.now()
 	expires, err := parseExpiry("expires_in", spec.ExpiresIn, defaultExpiry, now)
 	if err != nil {

@@ -223,6 +223,9 @@ func (st *State) addSchedule(out *apitype.Task, t *engine.Task) {
 	}
 }
 
+// utilisationSince is never before the task's start, although its first sample covers a whole scan interval.
+func utilisationSince(t *engine.Task) work.Time { return max(t.Utilisation.Since, t.StartedAt) }
+
 func consumedToAPI(u *work.Usage) *apitype.Consumed {
 	if u == nil {
 		return nil
@@ -318,7 +321,7 @@ func (st *State) addElastic(out *apitype.Task, t *engine.Task) {
 	if t.IsRunning() && t.Utilisation.Kind != "" {
 		out.Usage = &apitype.Judged{ // the utilisation class, such as idle, with its measurements
 			Kind:      string(t.Utilisation.Kind),
-			Since:     t.Utilisation.Since.Std(),
+			Since:     utilisationSince(t).Std(),
 			Compute:   t.Utilisation.Compute,
 			MemoryMiB: t.Utilisation.MemMiB,
 			Text:      events.DescribeUtilisation(t.Utilisation),

@@ -191,7 +191,7 @@ func withTimes(h apitype.Holding, t *engine.Task) apitype.Holding {
 	if t.IsRunning() {
 		h.Started, h.RunsUntil = OptionalTime(t.StartedAt), knownTime(t.RunDeadline())
 		if t.Utilisation.Kind == elastic.Idle {
-			h.IdleSince = OptionalTime(t.Utilisation.Since)
+			h.IdleSince = OptionalTime(utilisationSince(t))
 		}
 	}
 	return h
