@@ -27,7 +27,7 @@ func (c *Client) ModelList(ctx context.Context) (apitype.ModelList, error) {
 
 // Model returns a served model by its name or an alias.
 func (c *Client) Model(ctx context.Context, name string) (apitype.Model, error) {
-	return fetch[apitype.Model](ctx, c, get("/v1/models/"+url.PathEscape(name)))
+	return fetch[apitype.Model](ctx, c, get(modelURL(name)))
 }
 
 // PutModel adds a model, or replaces its whole definition. It requires the operator role.
@@ -37,7 +37,7 @@ func (c *Client) PutModel(ctx context.Context, s apitype.ModelSpec) (apitype.Mod
 
 // DeleteModel removes a model. Requests in flight finish first. It requires the operator role.
 func (c *Client) DeleteModel(ctx context.Context, name string) error {
-	return c.do(ctx, del("/v1/models/"+url.PathEscape(name)), nil)
+	return c.do(ctx, del(modelURL(name)), nil)
 }
 
 // ModelLogs returns the last lines of the output of a model's engines: all if lines is 0, and none if
@@ -49,9 +49,14 @@ func (c *Client) ModelLogs(ctx context.Context, name string, lines int, follow b
 	return c.openBody(ctx, k)
 }
 
-func modelPath(name, action string) string {
-	return "/v1/models/" + url.PathEscape(name) + "/" + action
+func modelURL(name string) string {
+	if apitype.IsDotSegment(name) {
+		name = " " + name
+	}
+	return "/v1/models/" + url.PathEscape(name)
 }
+
+func modelPath(name, action string) string { return modelURL(name) + "/" + action }
 
 // UpdateModel changes the fields that u names, and keeps the others. It requires the operator role.
 func (c *Client) UpdateModel(ctx context.Context, name string, u apitype.ModelUpdate) (apitype.Model, error) {

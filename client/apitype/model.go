@@ -159,6 +159,8 @@ type ModelFit struct {
 	Summary string `json:"summary"`
 	Brief   string `json:"brief,omitempty" doc:"The main point of summary, in a line"`
 
+	Command []string `json:"command,omitempty" doc:"The command that the server has chosen for its source"`
+
 	WeightsMiB int64 `json:"weights_mib,omitempty"`
 	KVMiB      int64 `json:"kv_mib,omitempty" doc:"KV cache size per GPU when other models compete for the GPU's memory"`
 	AwakeMiB   int64 `json:"awake_mib,omitempty" doc:"Memory needed per GPU while the model is awake and other models compete for the GPU's memory"`

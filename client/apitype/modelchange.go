@@ -43,7 +43,7 @@ type ModelHistoryEntry struct {
 	Created time.Time `json:"created,omitzero" doc:"Absent if an earlier release stored it"`
 	Cause   string    `json:"cause,omitempty" example:"undo to 3"`
 	State   string    `json:"state" enum:"untried,started,proven,failed" doc:"started: an engine passed its health check. proven: one answered an inference"`
-	Serving bool      `json:"serving,omitempty" doc:"New engines get this revision"`
+	Serving bool      `json:"serving,omitempty" doc:"New engines get this revision, and it has not failed"`
 	Failure string    `json:"failure,omitempty"`
 	Changed []string  `json:"changed,omitempty" doc:"The fields and files in which it differs from the entry before it"`
 	Commit  string    `json:"commit,omitempty" doc:"The commit of its source on the hub"`

@@ -47,6 +47,10 @@ func (s ModelSpec) MaxCopies() int { return max(cmp.Or(s.Copies, s.MinCopies), 1
 // StaysAwake reports whether the model is pinned, or has a minimum of replicas.
 func (s ModelSpec) StaysAwake() bool { return s.Pinned || s.MinCopies > 0 }
 
+// IsDotSegment reports whether a name is . or .., which browsers and proxies remove from a path, however it is escaped.
+// Earlier releases have stored such models. A path names one with a space before it, with which no name begins.
+func IsDotSegment(name string) bool { return name == "." || name == ".." }
+
 func (s ModelSpec) checkNames() error {
 	for _, name := range append([]string{s.Name}, s.Aliases...) {
 		if strings.ContainsFunc(name, unicode.IsControl) {

@@ -27,8 +27,8 @@ type Model struct {
 
 	Class         Class
 	UnreadyReason string   // why it cannot be started now, or ""
-	FilesReason   string   // for operators, it names the files that have not responded
-	Unprepared    bool     // it has no command yet, so the scheduler does not know it
+	FilesReason   string   // for operators, it names the files that have not responded, or are too large
+	Unprepared    bool     // it has no command yet or can never fit, so the scheduler does not know it
 	FilesOn       []string // see event.Model
 	Hosts         []string // likewise
 

@@ -136,7 +136,7 @@ func Main(input io.Reader) int {
 	var q Request
 	var r reply
 	err := json.NewDecoder(input).Decode(&q)
-	if q.Job == nil { // The server may have died. A download then ends with its next line of progress.
+	if q.Job == nil || q.Job.DryRun { // The server may have died. A download then ends with its next line of progress.
 		time.AfterFunc(2*timeout, func() { os.Exit(1) })
 	}
 	if q.User != nil {

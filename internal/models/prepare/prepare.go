@@ -30,7 +30,11 @@ type Job struct {
 	Commit   string            // for Run: replaces the source's branch or tag, unless it is ""
 	Cache    string            `json:",omitempty"` // for Run: replaces the cache that the environment names
 
+	MayGrow bool `json:",omitempty"` // an autoscaler may add larger hosts, so no model is too large
+	DryRun  bool `json:",omitempty"` // Run only asks the hub whether the source is too large
+
 	ParserNote string `json:",omitempty"` // from SetCommand; see engine.Kind.ParserNote
+	TooLarge   string `json:",omitempty"` // from a dry run: why the model can never fit, or ""
 }
 
 // UseImage assumes that the engine is in the model's image, whose name may say which it is.
@@ -85,26 +89,14 @@ func (j *Job) Download(ctx context.Context, from hub.Source, env []string, log i
 		return "", fmt.Errorf("cannot create the cache %q to download into: export HF_HOME=DIRECTORY (%w)", hub.Cache(env), err)
 	}
 
-	// The format is not known yet, so assume that it is not GGUF. check reports a missing engine later.
-	kind, _ := j.chooseEngine(false)
-	if j.Spec.Adapter != "" {
-		kind.Layout = modelfile.PEFT
-	}
-	from.Revision = cmp.Or(from.Revision, j.options(kind).Revision)
-	repo, err := hub.Find(ctx, from, env, log)
+	repo, err := j.find(ctx, &from, env, log)
 	if err != nil {
 		if cached := modelfile.Cached(from, cache); cached != "" && errors.Is(err, hub.ErrUnreachable) {
 			return cached, nil
 		}
 		return "", err
 	}
-	chosen, err := modelfile.Select(ctx, repo, kind.Layout)
-	if err == nil && j.Spec.Adapter == "" {
-		if chosen.LoadedMiB > j.GPUMiB*int64(j.HostGPUs) && chosen.HasTables(ctx, repo) {
-			chosen.LoadedMiB = 0 // It is not known how much of it goes to the GPUs.
-		}
-		kind, err = j.check(chosen)
-	}
+	chosen, kind, err := j.choose(ctx, repo)
 	if err != nil {
 		return "", err
 	}
@@ -122,6 +114,39 @@ func (j *Job) Download(ctx context.Context, from hub.Source, env []string, log i
 	return filepath.Join(dir, chosen.GGUF), err
 }
 
+// assumedEngine is for a source whose format is not known yet, and is taken not to be GGUF. check reports a missing engine.
+func (j *Job) assumedEngine() engine.Kind {
+	kind, _ := j.chooseEngine(false)
+	if j.Spec.Adapter != "" {
+		kind.Layout = modelfile.PEFT
+	}
+	return kind
+}
+
+// find lists a source's files on the hub. It gives from the revision that a flag names.
+func (j *Job) find(ctx context.Context, from *hub.Source, env []string, log io.Writer) (*hub.Repo, error) {
+	from.Revision = cmp.Or(from.Revision, j.options(j.assumedEngine()).Revision)
+	return hub.Find(ctx, *from, env, log)
+}
+
+// choose selects the files to download and the engine, and checks them.
+func (j *Job) choose(ctx context.Context, repo *hub.Repo) (modelfile.Selection, engine.Kind, error) {
+	kind := j.assumedEngine()
+	chosen, err := modelfile.Select(ctx, repo, kind.Layout)
+	if err == nil && j.Spec.Adapter == "" {
+		if chosen.LoadedMiB > j.capacityMiB() && chosen.HasTables(ctx, repo) {
+			chosen.LoadedMiB = 0 // It is not known how much of it goes to the GPUs.
+		}
+		kind, err = j.check(chosen)
+	}
+	return chosen, kind, err
+}
+
+func (j *Job) capacityMiB() int64 { return j.GPUMiB * int64(j.HostGPUs) }
+
+// tooLargeError says that a model's weights exceed the GPUs of any host.
+type tooLargeError struct{ error }
+
 func (j *Job) options(kind engine.Kind) engine.Options {
 	return kind.Options(append([]string{kind.Program}, j.Spec.Command...), nil)
 }
@@ -132,16 +157,16 @@ func (j *Job) check(chosen modelfile.Selection) (engine.Kind, error) {
 	if j.Spec.FP8 {
 		chosen.LoadedMiB /= 2 // FP8 halves 16-bit weights.
 	}
-	capacityMiB := j.GPUMiB * int64(j.HostGPUs)
+	capacityMiB := j.capacityMiB()
 	// A larger model may still run on llama.cpp (GGUF), which offloads layers to host memory, or with flags that quantise
 	// or offload weights, which make the estimate unreliable.
-	if err == nil && capacityMiB > 0 && chosen.LoadedMiB > capacityMiB && !kind.GGUF && !j.options(kind).EstimateUnreliable {
+	if err == nil && !j.MayGrow && capacityMiB > 0 && chosen.LoadedMiB > capacityMiB && !kind.GGUF && !j.options(kind).EstimateUnreliable {
 		advice := "use a quantised version, or a GGUF, which can run partly on the CPU"
 		if kind.FP8 && !j.Spec.FP8 && chosen.LoadedMiB/2 < capacityMiB*3/4 { // The rest is for the KV cache and the engine.
 			advice = "give --fp8 if they have 16 bits, or " + advice
 		}
-		err = fmt.Errorf("model %s can never fit: its weights take %.1f GiB, and the GPUs of a host have at most %.1f GiB together: %s",
-			j.Spec.Name, float64(chosen.LoadedMiB)/1024, float64(capacityMiB)/1024, advice)
+		err = tooLargeError{fmt.Errorf("model %s can never fit: its weights take %.1f GiB, and the GPUs of a host have at most %.1f GiB together: %s",
+			j.Spec.Name, float64(chosen.LoadedMiB)/1024, float64(capacityMiB)/1024, advice)}
 	}
 	return kind, err
 }

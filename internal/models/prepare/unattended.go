@@ -24,6 +24,9 @@ func (j *Job) Run(ctx context.Context) (files modelfile.Info, err error) {
 	if j.Programs == nil {
 		j.Programs = engine.Installed()
 	}
+	if j.DryRun {
+		return files, j.askHub(ctx)
+	}
 	path, err := j.fetch(ctx)
 	if refusal, ok := errors.AsType[hub.TokenError](err); ok {
 		return files, refusal.Unattended(os.Getenv("KUBERNETES_SERVICE_HOST") != "") // The kubelet sets it in every pod.
@@ -35,6 +38,19 @@ func (j *Job) Run(ctx context.Context) (files modelfile.Info, err error) {
 		err = j.SetCommand(files)
 	}
 	return files, err
+}
+
+// askHub sets TooLarge from the hub's list of files, and downloads nothing.
+func (j *Job) askHub(ctx context.Context) error {
+	from, _ := hub.ParseSource(j.Spec.Source, os.Environ()) // The caller has checked it.
+	repo, err := j.find(ctx, &from, os.Environ(), io.Discard)
+	if err == nil {
+		_, _, err = j.choose(ctx, repo)
+	}
+	if tooLarge, ok := errors.AsType[tooLargeError](err); ok {
+		j.TooLarge, err = tooLarge.Error(), nil
+	}
+	return err
 }
 
 // fetch returns the path of the source, and sets Commit. A commit that it has fetched before needs no hub.

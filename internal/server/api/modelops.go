@@ -101,11 +101,18 @@ func (s *modelAPI) changeModel(ctx context.Context, name string, change func() e
 	return reply, err
 }
 
-func (s *modelAPI) loadModel(ctx context.Context, in *ModelPath) (*response[apitype.Model], error) {
-	if err := s.Models.Load(in.Model); err != nil {
+func (s *modelAPI) loadModel(ctx context.Context, in *struct {
+	ModelPath
+	Retry bool `query:"retry" default:"true" doc:"Give a change or a download that has failed another trial; if false, load the revision that is served"`
+}) (*response[apitype.Model], error) {
+	load := s.Models.LoadServed
+	if in.Retry {
+		load = s.Models.Load
+	}
+	if err := load(in.Model); err != nil {
 		return nil, err
 	}
-	return s.getModel(ctx, in)
+	return s.getModel(ctx, &in.ModelPath)
 }
 
 func (s *modelAPI) unloadModel(ctx context.Context, in *struct {

@@ -5,6 +5,7 @@ import (
 	"context"
 	"net/http"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/danielgtaylor/huma/v2"
@@ -71,7 +72,15 @@ func (s *modelAPI) routes(mux *http.ServeMux) {
 
 // ModelPath names a model.
 type ModelPath struct {
-	Model string `path:"model" maxLength:"256" doc:"Name or alias of the model; a slash in it is written %2F"`
+	Model string `path:"model" maxLength:"256" doc:"Name or alias of the model; a slash in it is written %2F, and the names . and .. follow %20"`
+}
+
+// Resolve implements huma.Resolver.
+func (p *ModelPath) Resolve(huma.Context) []error {
+	if name := strings.TrimPrefix(p.Model, " "); apitype.IsDotSegment(name) {
+		p.Model = name
+	}
+	return nil
 }
 
 // visibleModels returns the models that the caller may use, without the fields that its role may not see.

@@ -6,6 +6,7 @@ import (
 	"context"
 	"crypto/rand"
 	"fmt"
+	"path/filepath"
 	"slices"
 	"strconv"
 
@@ -51,7 +52,7 @@ func (s *Serving) Check(ctx context.Context, spec apitype.ModelSpec, caller *wor
 	if err := s.resolver.check(ctx, all, affectedBy(all, def), spec.Name); err != nil {
 		return err
 	}
-	return cmp.Or(s.resolver.checkTemplate(all, def), s.resolver.checkSelectors(all, def))
+	return cmp.Or(s.resolver.checkTemplate(all, def), s.resolver.checkSelectors(all, def), s.preparer.checkHubFit(ctx, def))
 }
 
 // Update changes some fields of a model, starting from its last revision that has not failed. Its Unix user stays unless
@@ -161,15 +162,16 @@ func (s *Serving) derive(ctx context.Context, def *catalog.Model) error {
 		return invalidModel(def.Name, err)
 	}
 	def.Captured = catalog.Captured{}
-	if def.SourcePath != "" && (def.LacksCommand() || def.Prepared.Expired) {
+	filesAreHere := def.SourcePath != "" || filepath.IsAbs(def.Source) && !s.preparer.inPod(def)
+	if filesAreHere && (def.LacksCommand() || def.Prepared.Expired) {
 		ctx, cancel := context.WithTimeout(ctx, filesTimeout)
 		defer cancel()
 		p, err := s.preparer.prepare(ctx, *def, func(string) {})
 		if err != nil {
-			if d := s.downloadOf(def.Definition); d.Path == def.SourcePath && modelfile.IsIncomplete(d.Path) {
+			if d := s.downloadOf(def.Definition); d.Path != "" && d.Path == def.SourcePath && modelfile.IsIncomplete(d.Path) {
 				err = fmt.Errorf("%w; its files are gone, and gpupool models load downloads them again", err)
 			}
-			return invalidModel(def.Name, err)
+			return invalidModel(def.Name, err).In("source")
 		}
 		def.Prepared = p
 	}
@@ -185,7 +187,7 @@ func (s *Serving) admit(ctx context.Context, old *catalog.Model, def catalog.Mod
 		return def, err
 	}
 	if cause == catalog.CauseAdd || cause == catalog.CauseSet {
-		if err := s.resolver.checkTemplate(all, def); err != nil {
+		if err := cmp.Or(s.resolver.checkTemplate(all, def), s.preparer.checkHubFit(ctx, def)); err != nil {
 			return def, err
 		}
 	}

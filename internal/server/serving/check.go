@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/catalog"
 	"github.com/gpupool/gpupool/internal/models/endpoint"
@@ -133,8 +134,12 @@ func (p proposal) checkSelectorForm(def *catalog.Model) error {
 	return p.checkNames(def)
 }
 
-// checkNames refuses a name or alias that another model has.
+// checkNames refuses a name or alias that another model has, and a name that a URL's path cannot hold. CheckForm allows
+// the latter, so that a stored model of that name keeps serving.
 func (p proposal) checkNames(def *catalog.Model) error {
+	if apitype.IsDotSegment(def.Name) {
+		return work.Invalidf("expected a name that can be part of a URL, got %q: choose another", def.Name).In("name")
+	}
 	names := def.Names()
 	for i := range p.all {
 		other := &p.all[i]
@@ -144,7 +149,7 @@ func (p proposal) checkNames(def *catalog.Model) error {
 		}
 		for _, candidate := range names {
 			if candidate == other.Name || slices.Contains(other.Aliases, candidate) {
-				return work.Conflictf("%q already names model %s: give another name or alias; models set --alias moves an alias", candidate, other.Name)
+				return work.Conflictf("%q already names model %s: give another name or alias; models set --alias moves an alias", candidate, other.Name).In("name")
 			}
 		}
 	}
@@ -179,6 +184,6 @@ func (p proposal) checkAdapters(m *resolvedModel) error {
 	return nil
 }
 
-func invalidModel(name string, cause error) error {
+func invalidModel(name string, cause error) *work.Error {
 	return work.Invalidf("model %s: %s", name, cause)
 }

@@ -45,13 +45,17 @@ type resolvedModel struct {
 
 	previousFilesKey string // of Previous, which must be ready to serve at once
 	triesAdapters    bool   // its launch is on trial for new adapters, so they take the blame for a failure
+	isTooLarge       bool   // see withholdIfTooLarge
 }
 
 // resolve derives the properties that depend on neither other models nor the pool. base is nil except for an
 // adapter.
 func (rs *resolver) resolve(def catalog.Model, base *resolvedModel) (resolved *resolvedModel, err error) {
-	if err := cmp.Or(def.CheckForm(), hub.CheckSource(def.Source)); err != nil {
+	if err := def.CheckForm(); err != nil {
 		return nil, invalidModel(def.Name, err)
+	}
+	if err := hub.CheckSource(def.Source); err != nil {
+		return nil, invalidModel(def.Name, err).In("source")
 	}
 	given := def
 	def.ModelSpec = def.WithCommand()
@@ -198,6 +202,9 @@ func (rs *resolver) loadFileMetadata(rm, base *resolvedModel) {
 func (rs *resolver) sizeForPool(rm resolvedModel, base *resolvedModel, lora engine.LoRA) *resolvedModel {
 	if base != nil { // An adapter has no engines of its own to size.
 		rm.Class = base.Class
+		if base.isTooLarge {
+			rm.Unprepared, rm.UnreadyReason = true, base.UnreadyReason
+		}
 		rm.ListedKind, rm.ListedContext = base.ListedKind, shorterContext(rm.stored.ContextLength, base.ListedContext)
 		rs.resolveFallback(&rm, base)
 		rm.Finalize()
@@ -241,6 +248,7 @@ func (rs *resolver) sizeForPool(rm resolvedModel, base *resolvedModel, lora engi
 		rm.Family = rm.familyWith(rm.Env, rm.Secrets)
 		rm.Weights = rm.files.Path
 	}
+	rs.withholdIfTooLarge(&rm)
 	rm.describeKind()
 	rm.Finalize()
 	return &rm

@@ -111,16 +111,7 @@ func (rs *resolver) checkFit(rm *resolvedModel) error {
 	if err := rm.checkRaisedContext(); err != nil {
 		return err
 	}
-
-	dev := rm.largestDevice
-	// Reject only if the estimate is certain. It is not for llama.cpp, which offloads what does not fit to host memory,
-	// nor with flags such as --quantization, which shrink a model.
-	estimateIsCertain := rm.kind.MustFitGPU && !rm.options.EstimateUnreliable
-	reason := rm.explainTooLarge(dev, dev.sliceMiB, "the most it can get is "+dev.String())
-	if reason != "" && estimateIsCertain {
-		return work.Errorf(work.CodeImpossible, "model %s can never fit: %s", rm.Name, reason)
-	}
-	return rs.checkFitsHost(rm)
+	return rs.neverFits(rm)
 }
 
 // explainTooLarge returns a breakdown of the model's memory if it needs more than haveMiB on each device, and otherwise
@@ -168,11 +159,16 @@ func (s *Serving) fit(rm *resolvedModel, all []*resolvedModel) *apitype.ModelFit
 		fit.Warnings = append(fit.Warnings, why)
 	}
 	fit.Warnings = slices.Concat(fit.Warnings, rm.clientFlagWarnings(all), rm.poolingWarnings(), rm.templateWarnings())
+	if rm.isTooLarge {
+		fit.Summary = "It is not started: " + rm.FilesReason + "."
+		return fit
+	}
 	if rm.Unprepared {
 		fit.Summary = "Its command and size follow from its files, which are prepared in the background: gpupool models load waits for that."
 		return fit
 	}
 	if rm.Source != "" && rm.SourcePath == "" { // Otherwise the spec that is shown has the whole command.
+		fit.Command = rm.Command
 		defer func() { fit.Summary += " Its command is: " + strings.Join(rm.Command, " ") }()
 	}
 	defer func() {

@@ -36,9 +36,7 @@ func (s *Serving) find(name string) (*endpoint.Model, error) {
 // Load starts or wakes a model, or the first target of a selector. It tries a failed revision or download again, and
 // does not wait.
 func (s *Serving) Load(name string) error {
-	if m := s.endpoint.Catalogue().Find(name, ""); m != nil && m.IsSelector() {
-		name = m.Targets[0]
-	}
+	name = s.firstTarget(name)
 	m, err := s.find(name)
 	if err != nil {
 		return err
@@ -56,10 +54,31 @@ func (s *Serving) Load(name string) error {
 		return failed
 	})
 	s.syncEndpoint()
-	if m, err = s.find(name); err == nil && !waits {
-		s.endpoint.Load(m)
+	if waits {
+		return nil
 	}
-	return err
+	return s.LoadServed(name)
+}
+
+// LoadServed is Load for the revision that is served, without another trial of one that has failed.
+func (s *Serving) LoadServed(name string) error {
+	m, err := s.find(s.firstTarget(name))
+	if err != nil {
+		return err
+	}
+	if m.Unprepared {
+		return work.Conflictf("model %s cannot start: %s", m.Name, cmp.Or(m.FilesReason, m.WhyUnready()))
+	}
+	s.endpoint.Load(m)
+	return nil
+}
+
+// firstTarget resolves the name of a selector, and returns any other as it is.
+func (s *Serving) firstTarget(name string) string {
+	if m := s.endpoint.Catalogue().Find(name, ""); m != nil && m.IsSelector() {
+		return m.Targets[0]
+	}
+	return name
 }
 
 // Sleep puts a model's idle engines to sleep. It does not wait.

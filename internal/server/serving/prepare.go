@@ -215,7 +215,7 @@ func (pr *preparer) runPreparation(ctx context.Context, def catalog.Model, p *pr
 	end()
 	release()
 	if err == nil {
-		err = checkDownloadedTemplate(&def, result)
+		err = cmp.Or(checkDownloadedTemplate(&def, result), pr.checkPreparedFit(def, result))
 	}
 	if ctx.Err() != nil {
 		return
@@ -246,33 +246,7 @@ func (pr *preparer) runPreparation(ctx context.Context, def catalog.Model, p *pr
 // prepare reads or downloads a model's files. It returns a result even with an error.
 func (pr *preparer) prepare(ctx context.Context, def catalog.Model, progress func(string)) (*catalog.Prepared, error) {
 	p := &catalog.Prepared{For: def.Inputs(), Template: pr.templateDigest(), GPUMiB: pr.pool.largestGPUMiB(&def)}
-	m, err := pr.resolver.resolve(def, nil)
-	secrets, secretErr := pr.Machine.secretEnv(def.Secrets)
-	if err := cmp.Or(ctx.Err(), err, secretErr); err != nil {
-		return p, err
-	}
-	job, hosts := pr.jobFor(def, m.Class.Pool, p.GPUMiB)
-	if p.HostGPUs = pr.Loop.WorkingHostGPUs(m.Class.Pool); p.HostGPUs > 0 && !pr.Remote {
-		job.HostGPUs = min(job.HostGPUs, p.HostGPUs)
-	}
-	q := inspect.Request{Dir: def.Dir, Env: slices.Concat(def.Env, secrets), Source: m.options.Source, Revision: m.options.Revision, Progress: progress}
-	if def.Source != "" {
-		q.Job = &job
-	}
-	if def.SourcePath != "" && !pr.inPod(&def) {
-		job.Programs = installedEngines(&def.Definition)
-	}
-	var files inspect.Files
-	var host string
-	if pr.inPod(&def) {
-		files, err = q.RunWith(func(input []byte, lastLine func(string)) (err error) {
-			host, err = pr.Pods.Inspect(ctx, def.Image, hosts, input, lastLine)
-			return err
-		})
-	} else {
-		q.User, q.Env = pr.Machine.userOf(def.User), append(pr.engineEnv(def), secrets...)
-		files, err = pr.prepareHere(ctx, q)
-	}
+	files, host, err := pr.inspect(ctx, def, p, progress, false /* dryRun */)
 	p.Files, p.Spec, p.Commit = files.Info, files.Job.Spec, files.Job.Commit
 	p.ParserNote = files.Job.ParserNote
 	if err == nil && host != "" && !pr.Pods.IsShared(files.Path) {
@@ -283,9 +257,41 @@ func (pr *preparer) prepare(ctx context.Context, def catalog.Model, progress fun
 	return p, err
 }
 
+// inspect runs a preparation for the GPUs of p.GPUMiB, and sets p.HostGPUs. host is where its pod ran, if it needed one.
+func (pr *preparer) inspect(ctx context.Context, def catalog.Model, p *catalog.Prepared, progress func(string), dryRun bool,
+) (files inspect.Files, host string, _ error) {
+	m, err := pr.resolver.resolve(def, nil)
+	secrets, secretErr := pr.Machine.secretEnv(def.Secrets)
+	if err := cmp.Or(ctx.Err(), err, secretErr); err != nil {
+		return files, "", err
+	}
+	job, hosts := pr.jobFor(def, m.Class.Pool, p.GPUMiB)
+	job.DryRun = dryRun
+	if p.HostGPUs = pr.Loop.WorkingHostGPUs(m.Class.Pool); p.HostGPUs > 0 && !pr.Remote {
+		job.HostGPUs = min(job.HostGPUs, p.HostGPUs)
+	}
+	q := inspect.Request{Dir: def.Dir, Env: slices.Concat(def.Env, secrets), Source: m.options.Source, Revision: m.options.Revision, Progress: progress}
+	if def.Source != "" {
+		q.Job = &job
+	}
+	if def.SourcePath != "" && !pr.inPod(&def) {
+		job.Programs = installedEngines(&def.Definition)
+	}
+	if pr.inPod(&def) {
+		files, err = q.RunWith(func(input []byte, lastLine func(string)) (err error) {
+			host, err = pr.Pods.Inspect(ctx, def.Image, hosts, input, lastLine)
+			return err
+		})
+	} else {
+		q.User, q.Env = pr.Machine.userOf(def.User), append(pr.engineEnv(def), secrets...)
+		files, err = pr.prepareHere(ctx, q)
+	}
+	return files, host, err
+}
+
 // jobFor returns the job for a source, and the hosts on which its files are of most use.
 func (pr *preparer) jobFor(def catalog.Model, pool string, gpuMiB int64) (job prepare.Job, hosts []string) {
-	job = prepare.Job{Spec: def.ModelSpec, GPUMiB: cmp.Or(gpuMiB, assumedGPUMiB)}
+	job = prepare.Job{Spec: def.ModelSpec, GPUMiB: cmp.Or(gpuMiB, assumedGPUMiB), MayGrow: pr.isAutoscaled()}
 	if old := def.Prepared; old != nil && old.Spec.Source == def.Source {
 		if hosts = slices.Clone(old.Hosts); !old.Expired && !slices.ContainsFunc(def.Command, isRevisionFlag) { // A new image or flag brings no new weights.
 			job.Commit = old.Commit

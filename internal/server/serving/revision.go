@@ -6,6 +6,7 @@ import (
 
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/models/catalog"
+	"github.com/gpupool/gpupool/internal/models/revision"
 )
 
 // Revisions returns the definition that a change of a model starts from, and the model's history.
@@ -20,6 +21,10 @@ func (s *Serving) Revisions(name string) (base *apitype.ModelSpec, all []apitype
 		entry := apitype.ModelHistoryEntry{
 			Number: r.Number, Cause: r.Cause, State: string(r.State), Failure: r.Failure, Serving: r.Number == serving, Spec: r.Definition.Said(),
 		}
+		if _, failure := s.preparer.outcome(def); failure != "" && i == len(h)-1 && def.LacksCommand() {
+			entry.State, entry.Failure = string(revision.Failed), failure
+		}
+		entry.Serving = entry.Serving && entry.State != string(revision.Failed)
 		entry.Spec.Command = append([]string{}, entry.Spec.Command...) // It is never null in JSON.
 		entry.Commit = r.Definition.HubSource().Revision
 		if r.Created != 0 {

@@ -79,7 +79,7 @@ func (rs *resolver) checkFitsHost(rm *resolvedModel) error {
 		return nil
 	}
 	return work.Errorf(work.CodeImpossible, "model %s can never fit: its weights take %s, and the largest host has %s of GPU memory "+
-		"and %s of RAM: use a smaller quantisation", rm.Name, gib(rm.files.WeightsMiB), gib(gpuMiB), gib(hostMiB))
+		"and %s of RAM: use a smaller quantisation", rm.Name, gib(rm.files.WeightsMiB), gib(gpuMiB), gib(hostMiB)).In("source")
 }
 
 // spreadWarnings is warnings for an engine that splits layers.

@@ -1,0 +1,77 @@
+package serving
+
+import (
+	"context"
+	"time"
+
+	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/models/catalog"
+	"github.com/gpupool/gpupool/internal/models/hub"
+	"github.com/gpupool/gpupool/internal/models/revision"
+)
+
+// A model that can never fit must not reach the scheduler, which would evict others for each of its starts. It is refused
+// as soon as its size is known: from its files at an add or a set, from the hub's list of them, or after their download.
+// One that is stored or declared already stays, and is not started.
+
+// hubTimeout limits the wait of an add or a set for the hub's list of files.
+const hubTimeout = 10 * time.Second
+
+// neverFits returns an error if a model with an engine certainly fits no GPU that it can get.
+func (rs *resolver) neverFits(rm *resolvedModel) error {
+	if rs.isAutoscaled() && !rm.Class.Request.IsFractional() { // It waits for a larger node; see askForLargerGPU.
+		return nil
+	}
+	dev := rm.largestDevice
+	// The estimate is not certain for llama.cpp, which offloads what does not fit to host memory, nor with flags such as
+	// --quantization, which shrink a model.
+	estimateIsCertain := rm.kind.MustFitGPU && !rm.options.EstimateUnreliable
+	if reason := rm.explainTooLarge(dev, dev.sliceMiB, "the most it can get is "+dev.String()); reason != "" && estimateIsCertain {
+		return work.Errorf(work.CodeImpossible, "model %s can never fit: %s", rm.Name, reason).In("source")
+	}
+	return rs.checkFitsHost(rm)
+}
+
+// withholdIfTooLarge keeps a stored model from the scheduler while it can never fit. An engine that has run disproves the
+// estimate, and a revision with a fallback gets its one trial.
+func (rs *resolver) withholdIfTooLarge(rm *resolvedModel) {
+	state := rm.stored.History.Latest().State
+	hasNeverRun := (state == revision.Untried || state == revision.Failed) && rm.learnedMemory.MeasuredMiB == 0
+	if !hasNeverRun || rm.Previous != nil || rm.Unprepared || rm.hasNoGPU() {
+		return
+	}
+	if err := rs.neverFits(rm); err != nil {
+		rm.isTooLarge, rm.Unprepared = true, true
+		rm.UnreadyReason, rm.FilesReason = "it is too large for the pool's GPUs: gpupool models show says why", err.Error()
+	}
+}
+
+// checkHubFit refuses a source that is too large by the hub's list of files. Any other problem may pass, and is left to
+// the preparation, which is tried again. So is a source in a pod, which may take minutes to start.
+func (pr *preparer) checkHubFit(ctx context.Context, def catalog.Model) error {
+	if _, onHub := hub.ParseSource(def.Source, def.Env); !onHub || !def.LacksCommand() || pr.inPod(&def) || pr.isAutoscaled() {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, hubTimeout)
+	defer cancel()
+	sizes := &catalog.Prepared{GPUMiB: pr.pool.largestGPUMiB(&def)}
+	if files, _, _ := pr.inspect(ctx, def, sizes, nil, true /* dryRun */); files.Job.TooLarge != "" && sizes.GPUMiB > 0 {
+		return work.Errorf(work.CodeImpossible, "%s", files.Job.TooLarge).In("source")
+	}
+	return nil
+}
+
+// checkPreparedFit fails the first preparation of a definition that can never fit, so that the revision before it serves on.
+func (pr *preparer) checkPreparedFit(def catalog.Model, p *catalog.Prepared) error {
+	if !def.LacksCommand() {
+		return nil
+	}
+	def.Prepared, def.History = p, nil
+	m, err := pr.resolver.resolve(def, nil)
+	if err != nil {
+		return nil //nolint:nilerr // The model's status reports that.
+	}
+	m.files = fileMetadata{} // The resolver's own read may not have finished.
+	m.files.Info = p.Files
+	return pr.resolver.neverFits(pr.resolver.sizeForPool(*m, nil, m.LoRA))
+}
