@@ -77,6 +77,7 @@ type Model struct {
 	Aliases []string     `json:"aliases,omitempty" doc:"Other names for the model"`
 	State   string       `json:"state" enum:"awake,asleep,cold" doc:"awake: serving. asleep: in host memory. cold: an engine has to start first"`
 	Reason  string       `json:"reason,omitempty" doc:"Why it is not awake, unless it simply has no requests; or why it runs partly on the CPU"`
+	Stage   string       `json:"stage,omitempty" enum:"preparing_files,waiting_for_gpus,making_room,starting,waking,reloading_weights" doc:"How far it is on its way to being awake; absent if it is not on its way, or something is wrong"`
 	Copies  []ModelCopy  `json:"copies" nullable:"false" doc:"Its replicas"`
 	Waiting int          `json:"waiting" doc:"Requests that wait for an engine"`
 	Running int          `json:"running" doc:"Requests in flight"`
@@ -112,6 +113,16 @@ type Model struct {
 
 	PauseCheck string `json:"pause_check,omitempty" enum:"failed,pending,unchecked,passed" doc:"Whether its answers survive a sleep with requests in flight; the worst result among its engines. Absent if they cannot pause, or none has run"`
 }
+
+// The values of Model.Stage.
+const (
+	StagePreparing  = "preparing_files"
+	StageNeedsGPUs  = "waiting_for_gpus" // It has no worker.
+	StageMakingRoom = "making_room"      // Other models have the memory that it needs.
+	StageStarting   = "starting"
+	StageWaking     = "waking"
+	StageReloading  = "reloading_weights" // It wakes from disk.
+)
 
 // The results of the check of a model's pause.
 const (

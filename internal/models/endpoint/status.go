@@ -83,6 +83,9 @@ func (e *Endpoint) withState(m *Model, s apitype.Model) apitype.Model {
 		s.JobsInTheWay = "it has no GPU, because " + jobs.String()
 		s.Reason = strings.TrimSuffix(s.JobsInTheWay+"; "+s.Reason, "; ")
 	}
+	if s.Reason == "" {
+		s.Stage = e.stageOf(m, s.Waiting > 0)
+	}
 	switch {
 	case s.Reason != "" || s.Waiting == 0: // There is a failure to report, or no wait to explain.
 	case e.Scheduler.BusyPinReason(m.engineName()) != "":
@@ -109,21 +112,44 @@ func (e *Endpoint) whyStartHangs(m *Model) (why string) {
 	return why
 }
 
-// whyNotAwakeYet says what a model waits for while an engine is on its way to being awake. Of several, it names the quickest.
-func (e *Endpoint) whyNotAwakeYet(m *Model) string {
-	why := "waiting for its engine to listen on $PORT and pass its health check"
+// stageOf returns the Stage of a model that is not awake and has no failure. An adapter has that of its base model's engines.
+func (e *Endpoint) stageOf(m *Model, isAwaited bool) string {
+	switch stage := e.engineStage(m); {
+	case stage != "" || !isAwaited:
+		return stage
+	case e.hasWorker(m.Class.String()):
+		return apitype.StageMakingRoom
+	}
+	return apitype.StageNeedsGPUs
+}
+
+// engineStage says how a model's engine is on its way to being awake, or returns "". Of several, it names the quickest.
+func (e *Endpoint) engineStage(m *Model) (stage string) {
 	for _, worker := range e.workers { // map order is irrelevant: the quickest way wins
 		for _, replica := range worker.report.Engines {
-			if event.ModelOf(replica.ReplicaName) != m.engineName() || replica.Phase() != phase.Waking {
-				continue
+			switch p := replica.Phase(); {
+			case event.ModelOf(replica.ReplicaName) != m.engineName():
+			case p == phase.Waking && !replica.OnDisk:
+				return apitype.StageWaking
+			case p == phase.Waking:
+				stage = apitype.StageReloading
+			case p == phase.Starting || replica.StartSuspended:
+				stage = cmp.Or(stage, apitype.StageStarting)
 			}
-			if !replica.OnDisk {
-				return "waiting for its engine to wake"
-			}
-			why = "waiting for its engine to reload its weights from disk"
 		}
 	}
-	return why
+	return stage
+}
+
+// whyNotAwakeYet says what a model waits for while an engine is on its way to being awake.
+func (e *Endpoint) whyNotAwakeYet(m *Model) string {
+	switch e.engineStage(m) {
+	case apitype.StageWaking:
+		return "waiting for its engine to wake"
+	case apitype.StageReloading:
+		return "waiting for its engine to reload its weights from disk"
+	}
+	return "waiting for its engine to listen on $PORT and pass its health check"
 }
 
 // replicas lists a model's engines by task. For an adapter, they are the engines that have it loaded.

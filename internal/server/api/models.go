@@ -95,10 +95,7 @@ func (s *modelAPI) visibleModels(ctx context.Context) []apitype.Model {
 		model := &all[i]
 		if !c.seesAllTenants() || !c.Role.AtLeast(asOperator) {
 			model.Spec, model.Revision, model.Problem = nil, nil, ""
-			// A failure quotes the engine's output, which may hold other tenants' prompts.
-			if model.Reason != "" {
-				model.Reason = cmp.Or(model.JobsInTheWay, "an operator can see why it is not ready")
-			}
+			model.Reason = reasonForMembers(model)
 			for j := range model.Copies {
 				model.Copies[j].Why = ""
 			}
@@ -106,13 +103,21 @@ func (s *modelAPI) visibleModels(ctx context.Context) []apitype.Model {
 		if c.Role == work.RoleInference { // An inference key may be shared outside the tenant.
 			model.Usage = nil
 			model.RunsAs = ""
-			model.Reason = ""
+			model.Reason, model.Stage = "", ""
 			model.Copies = []apitype.ModelCopy{} // its replicas
 			model.Cache = nil
 			model.Choices = nil
 		}
 	}
 	return all
+}
+
+// reasonForMembers replaces a reason, which may quote an engine's output and with it other tenants' prompts.
+func reasonForMembers(m *apitype.Model) string {
+	if m.Reason == "" || m.State == "awake" {
+		return ""
+	}
+	return cmp.Or(m.JobsInTheWay, strings.ReplaceAll(m.Stage, "_", " "), "an operator can see why it is not ready")
 }
 
 // withContexts corrects the models' context lengths by what their engines have reported.

@@ -112,6 +112,9 @@ func (pr *preparer) describe(def *catalog.Model, m *apitype.Model) {
 	if p := pr.byModel[def.Name]; def.LacksCommand() || p != nil && def.Source != "" {
 		p = cmp.Or(p, &preparation{})
 		m.Reason, m.Loading = cmp.Or(p.failure, p.progress, preparing), m.Loading || p.load
+		if m.Stage = ""; p.failure == "" {
+			m.Stage = apitype.StagePreparing
+		}
 		if m.Revision != nil && p.failure != "" {
 			m.Revision.State, m.Revision.Failure = "failed", p.failure
 		}

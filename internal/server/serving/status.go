@@ -37,7 +37,7 @@ func (s *Serving) Models(tenant string, includeSpec bool) []apitype.Model {
 			m.Reason = cmp.Or(def.History.Latest().Failure, m.Reason)
 		}
 		if p := problems[def.Name]; p != nil {
-			m.Problem = p.Error()
+			m.Problem, m.Stage = p.Error(), ""
 			m.Reason = "its entry in the configuration file has a problem, and is tried again: " + p.Error()
 		}
 		m.Fixed = def.FromConfig
