@@ -255,6 +255,14 @@ type ModelList struct {
 	Warnings []string    `json:"warnings,omitempty" doc:"Warnings about pools with too little host or GPU memory to keep their models asleep, so that some model swaps need a cold start. Returned only to operators and admins who set the Gpupool-View header to manage"`
 
 	ContextAdvice []ModelContextAdvice `json:"context_advice,omitempty" doc:"Shorter contexts that would save GPUs, for pools that lack them. Returned only to callers who see all tenants and set the Gpupool-View header to manage"`
+
+	Removed []RemovedModel `json:"removed,omitempty" doc:"Removed models that still finish requests. Returned only if the Gpupool-View header is manage"`
+}
+
+// RemovedModel is a model that is gone, but for its last requests.
+type RemovedModel struct {
+	ID      string `json:"id"`
+	Running int    `json:"running" doc:"Requests in flight"`
 }
 
 // ModelGPU is the memory ledger of one worker: a GPU, a slice, or several GPUs.
@@ -284,6 +292,7 @@ type ModelEngine struct {
 	Changes string `json:"changes,omitempty" doc:"The state that it is changing to"`
 	GPUMiB  int64  `json:"gpu_mib" doc:"GPU memory currently reserved for the engine"`
 	HostMiB int64  `json:"host_mib" doc:"Host memory reserved for the engine"`
+	Removed bool   `json:"removed,omitempty" doc:"Its model has been removed, and it stops when its requests have finished"`
 
 	SwitchS   float64  `json:"switch_s,omitempty" doc:"For a sleeping engine: expected seconds until it could serve a request that arrived now"`
 	Displaces []string `json:"displaces,omitempty" doc:"Models that would be evicted from the GPU to wake this engine"`

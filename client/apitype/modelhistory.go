@@ -30,6 +30,8 @@ type ModelRequest struct {
 
 	Selector string     `json:"selector,omitempty" doc:"The selector that the request named; model is then the one that it ended with"`
 	Skipped  ModelSkips `json:"skipped,omitempty" doc:"The selector's targets that were passed over or failed it"`
+
+	Removed bool `json:"removed,omitempty" doc:"Its model has been removed since, although another may have its name; not in the log"`
 }
 
 // ModelSpan is a time that an engine spent in one state.
@@ -42,6 +44,7 @@ type ModelSpan struct {
 
 	Why      string `json:"why,omitempty" doc:"Why the engine entered this state; for callers who see all tenants"`
 	WhyEnded string `json:"why_ended,omitempty" doc:"Why it then slept or stopped"`
+	Removed  bool   `json:"removed,omitempty" doc:"Its model has been removed, although another may have its name"`
 }
 
 // ModelActivity is the recent past of the models. It is kept in memory.
@@ -51,6 +54,20 @@ type ModelActivity struct {
 	Requests []ModelRequest `json:"requests,omitempty" doc:"Recent requests, up to 50 per model, newest first; a tenant sees only its own"`
 
 	GPUs []ModelGPUCount `json:"gpus,omitempty" doc:"Changes of the GPUs needed and held, for up to 24 hours, oldest first"`
+
+	Total      RequestSummary            `json:"total" doc:"Of all requests that ended in the period, also those that are not listed"`
+	ByModel    map[string]RequestSummary `json:"by_model,omitempty" doc:"The same for each model and selector"`
+	Incomplete string                    `json:"incomplete,omitempty" doc:"What these summaries lack of the period; absent if they cover it"`
+}
+
+// RequestSummary sums up requests.
+type RequestSummary struct {
+	Requests int     `json:"requests"`
+	Failed   int     `json:"failed" doc:"Without those that the client stopped, or that failed by its fault"`
+	Judged   int     `json:"judged" doc:"Requests evaluated against the SLOs"`
+	Good     int     `json:"good"`
+	TTFTP50S float64 `json:"ttft_p50_s,omitempty" doc:"Median time to first token in seconds; absent if none was streamed"`
+	TTFTP95S float64 `json:"ttft_p95_s,omitempty"`
 }
 
 // ModelGPUCount is what the models of all pools needed and held, from one time until the next count.

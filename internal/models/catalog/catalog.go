@@ -32,7 +32,16 @@ type Model struct {
 
 	Scopes endpoint.Scopes `json:"scopes,omitzero"` // kept only for engines that ignore a cache salt
 
+	LogFrom []LogOffset `json:"log_from,omitempty"` // earlier lines under its name are those of a removed model
+
 	Raw json.RawMessage `json:"-"` // the encoded record; nil if it is not stored yet
+}
+
+// LogOffset is a place in a worker's log. The JSON keys are persisted.
+type LogOffset struct {
+	Task   uint64 `json:"task"`
+	Epoch  uint32 `json:"epoch"`
+	Offset int64  `json:"offset"`
 }
 
 // Find returns the model of that name, or nil.

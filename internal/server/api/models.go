@@ -14,6 +14,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/openai"
 	"github.com/gpupool/gpupool/internal/server/audit"
+	"github.com/gpupool/gpupool/internal/server/modelhistory"
 	"github.com/gpupool/gpupool/internal/server/tokentotals"
 )
 
@@ -141,7 +142,6 @@ func (s *modelAPI) withContexts(all []apitype.Model) []apitype.Model {
 
 // ModelListView selects the form of the model list.
 type ModelListView struct {
-	// It is a header because servers of earlier releases refuse unknown query parameters.
 	View string `header:"Gpupool-View" maxLength:"32" doc:"manage: one entry for each model, unlisted ones too, and none for aliases"`
 }
 
@@ -156,6 +156,9 @@ func (s *modelAPI) listModels(ctx context.Context, in *ModelListView) (*response
 	if c := callerFrom(ctx); c.Role != work.RoleInference {
 		list.GPUs = s.Models.MemoryLedgers(c.Tenant)
 		list.Needs = s.Models.Needs()
+		if in.View == "manage" {
+			list.Removed = s.Models.Finishing(c.Tenant)
+		}
 		if in.View == "manage" && c.seesAllTenants() {
 			list.ContextAdvice = s.Models.AdviseContexts(list.Needs)
 		}
@@ -215,12 +218,12 @@ func (s *modelAPI) modelRequests(ctx context.Context, in *struct {
 }
 
 func (s *modelAPI) modelActivity(ctx context.Context, in *struct {
-	Minutes int `query:"minutes" minimum:"1" maximum:"60" default:"5" doc:"Length of the timeline"`
+	Minutes int  `query:"minutes" minimum:"1" maximum:"60" default:"5" doc:"Length of the timeline, and period of the summaries"`
+	OnlyBad bool `query:"only_bad" doc:"List only the requests that were slow or failed"`
 }) (*response[apitype.ModelActivity], error) {
 	c := callerFrom(ctx)
-	activity, from := s.Models.Activity(time.Duration(in.Minutes)*time.Minute, c.Tenant), s.ownRequestsFrom(c)
-	activity.Requests = slices.DeleteFunc(activity.Requests, func(r apitype.ModelRequest) bool { return r.At.Before(from) })
-	return respond(activity, nil)
+	q := modelhistory.Query{Period: time.Duration(in.Minutes) * time.Minute, Tenant: c.Tenant, Since: s.ownRequestsFrom(c), OnlyBad: in.OnlyBad}
+	return respond(s.Models.Activity(q), nil)
 }
 
 // ownRequestsFrom returns when a predecessor of the caller's tenant was removed, or the zero time.

@@ -36,7 +36,7 @@ func TestLatencyBreakdown(t *testing.T) {
 		want := func(u openai.Usage, times string) {
 			t.Helper()
 			h.Add(openai.Caller{}, u, "m")
-			r := h.Activity(0, u.Tenant, nil).Requests
+			r := h.Activity(Query{Tenant: u.Tenant}).Requests
 			if got := fmt.Sprint(r[0].QueueS, r[0].StartS, r[0].WakeS, r[0].PausedS, r[0].TotalS); got != times || len(r) != 1 {
 				t.Errorf("%s: queue, start, wake, paused and total are %s, want %s; it sees %d requests", u.Tenant, got, times, len(r))
 			}
@@ -57,7 +57,7 @@ func TestLatencyBreakdown(t *testing.T) {
 		want(warm, "3 0 2 0 9")
 
 		h.Observe(endpoint.Task{ID: runner.ID{Task: 7}}, nil)
-		spans := h.Activity(time.Second, "stranger", nil).Spans
+		spans := h.Activity(Query{Period: time.Second, Tenant: "stranger"}).Spans
 		if len(spans) != 1 || spans[0].Model != "" || spans[0].To.IsZero() || fmt.Sprint(spans[0].Devices) != "[y]" {
 			t.Errorf("want one span on GPU y that has ended and has no name, got %+v", spans)
 		}
@@ -139,7 +139,7 @@ func TestMemoryIsBounded(t *testing.T) {
 	for range maxRecent + 5 {
 		add()
 	}
-	if a := h.Activity(time.Hour, "", nil); len(h.recent) != maxRecent || len(a.Requests) != recentPerModel || len(a.Spans) != maxSpans {
+	if a := h.Activity(Query{Period: time.Hour}); len(h.recent) != maxRecent || len(a.Requests) != recentPerModel || len(a.Spans) != maxSpans {
 		t.Errorf("%d requests are kept, and %d shown with %d spans", len(h.recent), len(a.Requests), len(a.Spans))
 	}
 }
@@ -224,7 +224,7 @@ func TestGPUCountsKeepADayOfChanges(t *testing.T) {
 			h.Accrue()
 			time.Sleep(10 * time.Hour)
 		}
-		if got := h.Activity(0, "", nil).GPUs; len(got) != 2 || got[0].Needed != 2 || got[1].Needed != 3 {
+		if got := h.Activity(Query{}).GPUs; len(got) != 2 || got[0].Needed != 2 || got[1].Needed != 3 {
 			t.Errorf("got %+v, want the counts 2 and 3", got)
 		}
 	})
@@ -234,7 +234,7 @@ func TestMistakesAreMarked(t *testing.T) {
 	for code, want := range map[string]bool{"": false, "context_length_exceeded": true, "server_error": false} {
 		h := New(nil, nil)
 		h.Add(openai.Caller{}, openai.Usage{Began: time.Now(), Error: code}, "m")
-		if got := h.Activity(0, "", nil).Requests[0].Mistake; got != want {
+		if got := h.Activity(Query{}).Requests[0].Mistake; got != want {
 			t.Errorf("%q: got the mark %t, want %t", code, got, want)
 		}
 	}

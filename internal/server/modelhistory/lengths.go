@@ -48,11 +48,3 @@ func (h *History) Lengths(model string) Lengths {
 		Longest:  max(p.Previous.Longest, p.Current.Longest),
 	}
 }
-
-// ForgetLengths drops the lengths of a removed model, which say nothing about a new one of its name.
-func (h *History) ForgetLengths(model string) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	delete(h.ledger.Lengths, model)
-	h.ledger.changed = true
-}

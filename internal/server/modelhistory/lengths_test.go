@@ -30,6 +30,6 @@ func TestLongestRequestOutlastsRestartsForAMonth(t *testing.T) {
 		unittest.Equal(t, "lengths", h.Lengths("base"), c.want)
 		h.Save(log)
 	}
-	h.ForgetLengths("base")
+	h.NoteRemoval("base", nil)
 	unittest.Equal(t, "after its removal", h.Lengths("base"), Lengths{})
 }

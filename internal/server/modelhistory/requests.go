@@ -7,7 +7,6 @@ import (
 	"cmp"
 	"log/slog"
 	"path/filepath"
-	"slices"
 	"sync"
 	"time"
 
@@ -44,6 +43,8 @@ type History struct {
 	phases      map[engineID]explainedPhase
 	transitions map[string][]transition // by model
 	unserved    map[string]bool         // models whose last request went unserved, until an engine of theirs wakes
+	removals    map[string]removal      // the latest of each name
+	began       time.Time
 	gpuCounts   []apitype.ModelGPUCount
 	ledger      ledger
 	file        string // where the ledger is saved
@@ -64,6 +65,8 @@ func New(requests *audit.Log, sample Sampler) *History {
 		transitions: map[string][]transition{},
 		openSpans:   map[engineID]*span{},
 		unserved:    map[string]bool{},
+		removals:    map[string]removal{},
+		began:       time.Now(),
 		ledger:      ledger{LastUsed: map[string]time.Time{}},
 	}
 }
@@ -145,34 +148,4 @@ func seconds(d time.Duration) float64 { return float64(d.Microseconds()/100) / 1
 // appendBounded appends x, and drops the oldest element if the list would exceed limit.
 func appendBounded[T any](list []T, x T, limit int) []T {
 	return append(list[max(len(list)+1-limit, 0):], x)
-}
-
-// Activity returns the spans of the last period, and a tenant's latest requests. If tenant is empty, it covers
-// all tenants. Otherwise a span's model name is blanked unless visible contains it.
-func (h *History) Activity(period time.Duration, tenant string, visible map[string]bool) apitype.ModelActivity {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	a := apitype.ModelActivity{Now: time.Now(), GPUs: slices.Clone(h.gpuCounts)}
-	counts := map[string]int{}
-	for _, spans := range h.spans { // map order is irrelevant: clients sort them
-		for _, s := range spans {
-			x := s.ModelSpan
-			if tenant != "" {
-				x.Why, x.WhyEnded = "", ""
-			}
-			if tenant != "" && !visible[x.Model] {
-				x.Model = ""
-			}
-			if s.within(period) {
-				a.Spans = append(a.Spans, x)
-			}
-		}
-	}
-	for _, r := range slices.Backward(h.recent) {
-		if (tenant == "" || tenant == r.Tenant) && counts[r.Model] < recentPerModel {
-			counts[r.Model]++
-			a.Requests = append(a.Requests, r)
-		}
-	}
-	return a
 }

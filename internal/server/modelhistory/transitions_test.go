@@ -31,8 +31,8 @@ func TestSwapsDoNotHideAStart(t *testing.T) {
 	}
 	all := h.Transitions("m", time.Time{}, true)
 	unittest.Equal(t, "kept", fmt.Sprint(len(all), " ", all[0].Phase), "8 starting")
-	unittest.Equal(t, "timeline", h.Activity(time.Hour, "", nil).Spans[0].WhyEnded, "gpu_memory for model private: 1 MiB")
-	seen := fmt.Sprint(h.Transitions("m", time.Time{}, false), h.Activity(time.Hour, "tenant", map[string]bool{"m": true}))
+	unittest.Equal(t, "timeline", h.Activity(Query{Period: time.Hour}).Spans[0].WhyEnded, "gpu_memory for model private: 1 MiB")
+	seen := fmt.Sprint(h.Transitions("m", time.Time{}, false), h.Activity(Query{Period: time.Hour, Tenant: "tenant", Visible: map[string]bool{"m": true}}))
 	if strings.Contains(seen, "private") || strings.Contains(seen, "MiB") {
 		t.Errorf("a tenant sees %s", seen)
 	}

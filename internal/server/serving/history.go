@@ -2,7 +2,6 @@ package serving
 
 import (
 	"cmp"
-	"time"
 
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/models/catalog"
@@ -60,9 +59,10 @@ func (s *Serving) sampleGPUs() modelhistory.Reading {
 	return r
 }
 
-// Activity returns the recent history that is visible to a tenant. The tenant "" sees everything.
-func (s *Serving) Activity(period time.Duration, tenant string) apitype.ModelActivity {
-	return s.History.Activity(period, tenant, catalog.VisibleTo(tenant, s.store.all()))
+// Activity returns the recent history that is visible to q.Tenant. It fills in q.Visible.
+func (s *Serving) Activity(q modelhistory.Query) apitype.ModelActivity {
+	q.Visible = catalog.VisibleTo(q.Tenant, s.store.all())
+	return s.History.Activity(q)
 }
 
 // recordTransition records and counts an engine's transition. Starts, stops and failures are logged too.

@@ -4,7 +4,9 @@ import (
 	"bytes"
 	"context"
 	"slices"
+	"time"
 
+	"github.com/gpupool/gpupool/internal/models/catalog"
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
@@ -13,6 +15,7 @@ const (
 	maxLogBytes     = 4 << 20 // of one model's lines, from each worker
 	maxEndedWorkers = 8
 	maxTasksScanned = 10_000
+	logEndsTimeout  = 3 * time.Second
 )
 
 // pastOutput is what a model's engines have written so far.
@@ -31,11 +34,17 @@ func (s *Serving) readPastOutput(ctx context.Context, model string, tailLines in
 	if hasOlder {
 		why = "only the workers that ran most recently were searched"
 	}
+	begins := map[runner.ID]int64{}
+	if def := catalog.Find(s.listed(), model); def != nil {
+		for _, at := range def.LogFrom {
+			begins[runner.ID{Task: at.Task, Epoch: at.Epoch}] = at.Offset
+		}
+	}
 	for _, id := range slices.Backward(workers) {
-		lines, end, _ := s.readWorker(ctx, id, model, maxLogBytes)
-		if end > maxLogBytes && !enough(len(out.lines)+len(lines)) { // The rest may be a neighbour's lines.
+		lines, end, _ := s.readWorker(ctx, id, model, runner.LogOptions{From: begins[id], TailBytes: maxLogBytes})
+		if end-begins[id] > maxLogBytes && !enough(len(out.lines)+len(lines)) { // The rest may be a neighbour's lines.
 			var whole bool
-			lines, end, whole = s.readWorker(ctx, id, model, 0)
+			lines, end, whole = s.readWorker(ctx, id, model, runner.LogOptions{From: begins[id]})
 			if !whole {
 				why = "at most its last 4 MiB on each worker are shown; gpupool logs prints all of a worker's task"
 			} else if s.isRotated(ctx, id) {
@@ -53,11 +62,27 @@ func (s *Serving) readPastOutput(ctx context.Context, model string, tailLines in
 	return out
 }
 
-// readWorker returns a model's last lines among the last tailBytes of a worker's log, where 0 means all of it.
-func (s *Serving) readWorker(ctx context.Context, id runner.ID, model string, tailBytes int64) (lines [][]byte, end int64, whole bool) {
+// logEnds returns where the workers' logs end now, if they may have lines of a removed model of this name. The lines carry
+// no time by which to tell them from a new model's.
+func (s *Serving) logEnds(ctx context.Context, model string) (ends []catalog.LogOffset) {
+	if !s.History.WasRemoved(model, "") && s.requests(model+" (removed)") == 0 { // Only the usage outlives a restart.
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, logEndsTimeout)
+	defer cancel()
+	workers, _ := s.pool.recentWorkers()
+	for _, id := range workers {
+		end := s.scanLog(ctx, id, runner.LogOptions{TailBytes: 1}, model, func([]byte) {})
+		ends = append(ends, catalog.LogOffset{Task: id.Task, Epoch: id.Epoch, Offset: end})
+	}
+	return ends
+}
+
+// readWorker returns a model's last lines in a part of a worker's log.
+func (s *Serving) readWorker(ctx context.Context, id runner.ID, model string, part runner.LogOptions) (lines [][]byte, end int64, whole bool) {
 	size := 0
 	whole = true
-	end = s.scanLog(ctx, id, runner.LogOptions{TailBytes: tailBytes}, model, func(line []byte) {
+	end = s.scanLog(ctx, id, part, model, func(line []byte) {
 		lines = append(lines, bytes.Clone(line))
 		for size += len(line); size > maxLogBytes; lines = lines[1:] {
 			size -= len(lines[0])

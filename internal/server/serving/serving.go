@@ -135,9 +135,9 @@ func (s *Serving) connectParts() {
 	o, keys := &s.Options, newKeyCipher(s.Machine.DataDir, s.Log)
 	semaphore := func() chan struct{} { return make(chan struct{}, maxPreparations) }
 	// Succeed replaces s.usage, so the parts must not hold it.
-	s.store = &store{Options: o, keys: keys, onDelete: func(model string) {
+	s.store = &store{Options: o, keys: keys, logEnds: s.logEnds, onDelete: func(model string, tenants []string) {
 		s.usage.archiveModel(model)
-		s.History.ForgetLengths(model)
+		s.History.NoteRemoval(model, tenants)
 	}}
 	s.resolver = &resolver{
 		Options: o, pool: s.pool, keys: keys, files: newFileReader(s.requestSync),

@@ -102,6 +102,17 @@ func (s *Serving) engineStatuses() (all map[string]apitype.Model, switches uint6
 	return all, switches
 }
 
+// Finishing lists the removed models that still answer requests, and that a tenant could use.
+func (s *Serving) Finishing(tenant string) (all []apitype.RemovedModel) {
+	statuses, _ := s.endpoint.Statuses()
+	for _, name := range slices.Sorted(maps.Keys(statuses)) {
+		if n := statuses[name].Running; n > 0 && s.History.WasRemoved(name, tenant) && catalog.Find(s.listed(), name) == nil {
+			all = append(all, apitype.RemovedModel{ID: name, Running: n})
+		}
+	}
+	return all
+}
+
 // AwakeByWorker returns the names of the awake models (those with weights on a GPU), by the task ID of their worker.
 func (s *Serving) AwakeByWorker() map[uint64][]string {
 	statuses, _ := s.endpoint.Statuses()
@@ -157,7 +168,11 @@ func (s *Serving) MemoryLedgers(tenant string) []apitype.ModelGPU {
 	for _, g := range all {
 		for i := range g.Engines {
 			e := &g.Engines[i]
-			if !visible[e.Model] && tenant != "" {
+			mayUse, exists := visible[e.Model]
+			if e.Removed = !exists; e.Removed {
+				mayUse = s.History.WasRemoved(e.Model, tenant)
+			}
+			if !mayUse && tenant != "" {
 				e.Model = ""
 			}
 			// Displaces lists the models that waking this engine would evict.

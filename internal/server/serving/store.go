@@ -21,7 +21,8 @@ import (
 type store struct {
 	*Options
 	keys     keyCipher
-	onDelete func(model string)
+	onDelete func(model string, tenants []string)
+	logEnds  func(ctx context.Context, model string) []catalog.LogOffset
 
 	changeMu sync.Mutex // held for each read-modify-write of a model
 
@@ -79,6 +80,7 @@ func newStored(spec apitype.ModelSpec, user *work.User, old *catalog.Model) cata
 		def.Created = old.Created
 		def.Key = old.Key
 		def.Scopes = old.Scopes
+		def.LogFrom = old.LogFrom
 		def.SealedKey = old.SealedKey
 		def.Learned = old.Learned
 		def.Prepared = old.Prepared
@@ -97,6 +99,9 @@ func (st *store) save(ctx context.Context, def catalog.Model) error {
 	}
 	if def.SealedKey == nil {
 		def.SealedKey = st.keys.seal(def.Key)
+	}
+	if def.History.Latest().Number == 1 && catalog.Find(st.all(), def.Name) == nil {
+		def.LogFrom = st.logEnds(ctx, def.Name)
 	}
 	b, err := catalog.Encode(def)
 	if err != nil {
@@ -127,9 +132,13 @@ func (st *store) ensureTenant(ctx context.Context) error {
 }
 
 func (st *store) deleteModel(ctx context.Context, name string) error {
+	var tenants []string
+	if def := catalog.Find(st.all(), name); def != nil {
+		tenants = def.Tenants
+	}
 	_, err := st.Loop.Apply(ctx, engine.SetModelDefinition{Name: name}) // Without a definition, this deletes the model.
 	if err == nil {
-		st.onDelete(name)
+		st.onDelete(name, tenants)
 	}
 	return err
 }

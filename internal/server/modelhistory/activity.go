@@ -1,0 +1,128 @@
+package modelhistory
+
+import (
+	"fmt"
+	"maps"
+	"math"
+	"slices"
+	"time"
+
+	"github.com/gpupool/gpupool/client/apitype"
+)
+
+// Query selects the activity that a caller may see.
+type Query struct {
+	Period  time.Duration
+	Tenant  string          // "" for all
+	Visible map[string]bool // has every present model, and says whether Tenant may use it
+	Since   time.Time       // earlier requests are those of a removed tenant of the same name
+	OnlyBad bool            // list only the requests that were slow or failed; the summaries still count all
+}
+
+// Activity returns the spans of the last period, the summaries of its requests, and the latest requests of any time.
+func (h *History) Activity(q Query) apitype.ModelActivity {
+	h.mu.Lock()
+	a := apitype.ModelActivity{Now: time.Now(), GPUs: slices.Clone(h.gpuCounts), Spans: h.visibleSpans(q)}
+	recent, removals := h.recent, maps.Clone(h.removals) // A request is never overwritten, so these are read without the lock.
+	h.mu.Unlock()
+
+	from := a.Now.Add(-q.Period)
+	var total tally
+	listed, byModel := map[string]int{}, map[string]*tally{}
+	for _, r := range slices.Backward(recent) {
+		if q.Tenant != "" && q.Tenant != r.Tenant || r.At.Before(q.Since) {
+			continue
+		}
+		r.Removed = removals[r.Model].covers(r.At)
+		if listed[r.Model] < recentPerModel && (!q.OnlyBad || isBad(r)) {
+			listed[r.Model]++
+			a.Requests = append(a.Requests, r)
+		}
+		if endOf(r).Before(from) {
+			continue
+		}
+		total.add(r)
+		for _, name := range []string{r.Model, r.Selector} {
+			if name != "" && !removals[name].covers(r.At) {
+				byModel[name] = byModel[name].add(r)
+			}
+		}
+	}
+	a.Total, a.ByModel = total.summary(), map[string]apitype.RequestSummary{}
+	for name, t := range byModel { // map order is irrelevant: the iterations are independent
+		a.ByModel[name] = t.summary()
+	}
+	if len(recent) == maxRecent && endOf(recent[0]).After(from) {
+		a.Incomplete = fmt.Sprintf("only the last %s are covered, because the server keeps %d requests in memory", since(endOf(recent[0])), maxRecent)
+	} else if h.began.After(from) {
+		a.Incomplete = fmt.Sprintf("only the last %s are covered, because the server has served no longer", since(h.began))
+	}
+	return a
+}
+
+func since(t time.Time) time.Duration { return time.Since(t).Round(time.Second) }
+
+// visibleSpans blanks what a tenant may not see. The caller holds h.mu.
+func (h *History) visibleSpans(q Query) (all []apitype.ModelSpan) {
+	for name, spans := range h.spans { // map order is irrelevant: clients sort them
+		mayUse, exists := q.Visible[name]
+		gone, wasRemoved := h.removals[name]
+		for _, s := range spans {
+			x := s.ModelSpan
+			x.Removed = gone.covers(x.From) || wasRemoved && !exists
+			if q.Tenant != "" {
+				x.Why, x.WhyEnded = "", ""
+			}
+			if isVisible := x.Removed && gone.allowed(q.Tenant) || !x.Removed && mayUse; q.Tenant != "" && !isVisible {
+				x.Model = ""
+			}
+			if s.within(q.Period) {
+				all = append(all, x)
+			}
+		}
+	}
+	return all
+}
+
+func endOf(r apitype.ModelRequest) time.Time {
+	return r.At.Add(time.Duration(r.TotalS * float64(time.Second)))
+}
+
+func hasError(r apitype.ModelRequest) bool { return r.Status != "ok" && r.Status != "left" }
+
+func isBad(r apitype.ModelRequest) bool { return r.Verdict == "bad" || hasError(r) }
+
+// tally is a summary in the making.
+type tally struct {
+	counts apitype.RequestSummary
+	ttfts  []float64
+}
+
+// add returns t, or a new tally if that is nil.
+func (t *tally) add(r apitype.ModelRequest) *tally {
+	if t == nil {
+		t = &tally{}
+	}
+	t.counts.Requests++
+	if hasError(r) && !r.Mistake {
+		t.counts.Failed++
+	}
+	if r.Verdict != "" {
+		t.counts.Judged++
+	}
+	if r.Verdict == "good" {
+		t.counts.Good++
+	}
+	if r.TTFTS > 0 {
+		t.ttfts = append(t.ttfts, r.TTFTS)
+	}
+	return t
+}
+
+func (t *tally) summary() apitype.RequestSummary {
+	if n := float64(len(t.ttfts)); n > 0 {
+		slices.Sort(t.ttfts)
+		t.counts.TTFTP50S, t.counts.TTFTP95S = t.ttfts[int(math.Ceil(0.5*n))-1], t.ttfts[int(math.Ceil(0.95*n))-1]
+	}
+	return t.counts
+}
