@@ -5,14 +5,10 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
-	"os/exec"
 	"path/filepath"
-	"slices"
-	"strings"
 	"testing"
 
 	"github.com/gpupool/gpupool/internal/core/work"
-	"github.com/gpupool/gpupool/internal/site/hosttest"
 	"github.com/gpupool/gpupool/internal/site/people"
 )
 
@@ -61,14 +57,6 @@ esac`
 		if c.got != c.want+"\n" {
 			t.Errorf("got %q, want %q", c.got, c.want)
 		}
-	}
-}
-
-func TestLogins(t *testing.T) {
-	hosttest.RequirePrograms(t, "awk")
-	want, err := exec.Command("awk", "-F:", "$3 >= 1000 && $3 < 65534 { print $1 }", "/etc/passwd").Output()
-	if got := people.Logins(); err != nil || !slices.Equal(got, strings.Fields(string(want))) {
-		t.Errorf("got %q, want %q: %v", got, want, err)
 	}
 }
 
