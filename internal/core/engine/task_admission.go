@@ -196,7 +196,7 @@ func (ad *admission) accept(p *pool, s *work.Spec, n int, rerun *Rerun) {
 
 	first := ad.taskStore.lastID + 1
 	ad.out.Task = first
-	predict := func(s *work.Spec) forecast.Prediction {
+	predict := func(s *work.Spec) forecast.Forecast {
 		return ad.predictor.forecast.Predict(forecastJob(s, forecast.HashCommand(s.Command)))
 	}
 	f := Submitted{Task: first, Spec: stored, Prediction: predict(stored)}

@@ -134,6 +134,9 @@ func (st *store) ensureTenant(ctx context.Context) error {
 func (st *store) deleteModel(ctx context.Context, name string) error {
 	var tenants []string
 	if def := catalog.Find(st.all(), name); def != nil {
+		if base := catalog.Find(st.all(), def.Base); base != nil && len(def.Tenants) == 0 { // An adapter inherits them.
+			def = base
+		}
 		tenants = def.Tenants
 	}
 	_, err := st.Loop.Apply(ctx, engine.SetModelDefinition{Name: name}) // Without a definition, this deletes the model.
