@@ -13,8 +13,11 @@ import (
 	"io/fs"
 	"net/http"
 	"path"
+	"slices"
 	"strings"
 	"sync"
+
+	"github.com/gpupool/gpupool/client/apitype"
 )
 
 //go:embed page
@@ -48,12 +51,49 @@ func New(api http.Handler) http.Handler {
 	assets := sync.OnceValue(loadAssets)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if name := assetName(r.URL.Path); name != "" && assets()[name] != nil && !isModelClient(r) {
-			assets()[name].serve(w, r)
+			assets()[name].serve(w, r, http.StatusOK)
+		} else if isTypedAddress(r) {
+			api.ServeHTTP(&notFoundPage{ResponseWriter: w, request: r, page: assets()["index.html"]}, r)
 		} else {
 			api.ServeHTTP(w, r)
 		}
 	})
 }
+
+// isTypedAddress reports whether a browser navigates to a path outside the API, the metrics and the sign-in.
+func isTypedAddress(r *http.Request) bool {
+	first, _, _ := strings.Cut(strings.TrimPrefix(r.URL.Path, "/"), "/")
+	isAPI := slices.Contains([]string{"v1", "metrics", "auth"}, first) || apitype.OfModels(r.URL.Path)
+	return r.Method == http.MethodGet && strings.Contains(r.Header.Get("Accept"), "text/html") && !isAPI
+}
+
+// notFoundPage replaces the API's answer to an unknown path by the UI, which says so. Without a token, that answer is 401.
+type notFoundPage struct {
+	http.ResponseWriter
+	request  *http.Request
+	page     *asset
+	replaced bool
+}
+
+// WriteHeader implements http.ResponseWriter.
+func (p *notFoundPage) WriteHeader(status int) {
+	if p.replaced = status == http.StatusNotFound || status == http.StatusUnauthorized; p.replaced {
+		clear(p.Header())
+		p.page.serve(p.ResponseWriter, p.request, http.StatusNotFound)
+	} else {
+		p.ResponseWriter.WriteHeader(status)
+	}
+}
+
+func (p *notFoundPage) Write(b []byte) (int, error) {
+	if p.replaced {
+		return len(b), nil
+	}
+	return p.ResponseWriter.Write(b)
+}
+
+// Unwrap lets http.ResponseController reach the connection.
+func (p *notFoundPage) Unwrap() http.ResponseWriter { return p.ResponseWriter }
 
 // isModelClient reports whether a request for /models comes from an SDK whose base URL lacks /v1, and not from a browser.
 func isModelClient(r *http.Request) bool {
@@ -99,7 +139,7 @@ func loadAssets() map[string]*asset {
 	return out
 }
 
-func (a *asset) serve(w http.ResponseWriter, r *http.Request) {
+func (a *asset) serve(w http.ResponseWriter, r *http.Request, status int) {
 	h := w.Header()
 	h.Set("Content-Security-Policy", contentSecurityPolicy)
 	h.Set("X-Content-Type-Options", "nosniff")
@@ -116,7 +156,7 @@ func (a *asset) serve(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	h.Set("ETag", a.etag)
-	if r.Header.Get("If-None-Match") == a.etag {
+	if r.Header.Get("If-None-Match") == a.etag && status == http.StatusOK {
 		w.WriteHeader(http.StatusNotModified)
 		return
 	}
@@ -127,6 +167,7 @@ func (a *asset) serve(w http.ResponseWriter, r *http.Request) {
 		body = a.gzipped
 	}
 	h.Set("Content-Length", fmt.Sprint(len(body)))
+	w.WriteHeader(status)
 	if r.Method == http.MethodGet {
 		_, _ = w.Write(body) // The client may have disconnected.
 	}

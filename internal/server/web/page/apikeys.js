@@ -1,6 +1,7 @@
 // Creates, lists and revokes inference keys, beside the endpoint's URL and an example.
 import { sure } from './dialog.js';
 import { el, fill, table } from './dom.js';
+import { entriesOf, formFault, tenantField } from './form.js';
 import { modelConnect } from './modelconnect.js';
 import { all, call } from './net.js';
 import { poll } from './poll.js';
@@ -18,17 +19,18 @@ export function apiKeys(root, store) {
   const poller = poll(15000, () => Promise.all([call('/v1/models'), mayCreate && all('/v1/tokens'), all('/v1/tenants')]), ([models, tokens, tenants]) => {
     if (!connect.firstChild) {
       fill(connect, modelConnect(models.data));
-      fill(create, mayCreate ? createCard(self, tenants, change) : cannotCreate(self));
+      fill(create, mayCreate ? createCard(self, tenants, poller.now) : cannotCreate(self));
     }
+    const secret = create.querySelector('.secret');
+    if (secret && !tokens.some((token) => token.id === secret.dataset.id)) secret.replaceChildren(); // It was revoked.
     redraw(list, tokens && keyTable(tokens.filter((token) => token.role === 'inference').reverse(), change));
   });
   fill(root, poller.fault, refusal, el('div', { class: 'column' }, el('div', { class: 'halves' }, create, connect), list));
 
   async function change(path, request) {
     refusal.textContent = '';
-    const answer = await call(path, request).catch((error) => { refusal.textContent = error.message; });
+    await call(path, request).catch((error) => { refusal.textContent = error.message; });
     poller.now();
-    return answer;
   }
   return { close: poller.close };
 }
@@ -39,7 +41,8 @@ function cannotCreate(self) {
     : 'Your sign-in is read-only. Ask an admin for a key.'));
 }
 
-function createCard(self, tenants, change) {
+function createCard(self, tenants, done) {
+  const fault = formFault();
   const admin = self.role === 'admin';
   const secret = el('div', { role: 'status', class: 'secret' });
   const button = el('button', { class: 'main', 'data-key': 'createkey' }, 'Create key');
@@ -47,16 +50,22 @@ function createCard(self, tenants, change) {
   const form = el('form', { class: 'inlineform', onsubmit: async (event) => {
     event.preventDefault();
     button.disabled = true;
-    const key = await change('/v1/tokens', { method: 'POST', body: { role: 'inference', ...Object.fromEntries(new FormData(form)) } });
+    fault.clear();
+    try {
+      const key = await call('/v1/tokens', { method: 'POST', body: { role: 'inference', ...entriesOf(form) } });
+      form.reset();
+      secret.dataset.id = key.id;
+      fill(secret, el('p', null, el('strong', null, 'Copy the key now.'), ' It is not shown again.'), codeBlock(key.token));
+      secret.querySelector('button').focus();
+      done();
+    } catch (error) {
+      fault.show(error);
+    }
     button.disabled = false;
-    if (!key) return;
-    form.reset();
-    fill(secret, el('p', null, el('strong', null, 'Copy the key now.'), ' It is not shown again.'), codeBlock(key.token));
-    secret.querySelector('button').focus();
   } },
   field('Name', el('input', { name: 'name', required: true, maxlength: 128, autocomplete: 'off', placeholder: 'what it is for' })),
-  admin && field('Tenant', el('select', { name: 'tenant' }, options(tenants.map((t) => t.name).filter((name) => name !== 'models'), self.pays ?? 'default'))),
-  field('Expires', el('select', { name: 'expires_in' }, options(lifetimes))), button);
+  admin && tenantField(tenants, self.pays || tenants.find((tenant) => tenant.name === 'default')?.name),
+  field('Expires', el('select', { name: 'expires_in' }, options(lifetimes))), button, fault.element);
   return card('Create a key', el('p', { class: 'dim' }, "A key can call its tenant's models, and nothing else."), form, secret);
 }
 

@@ -1,8 +1,9 @@
 // Bookings: how many GPUs running tasks and bookings take in the next week, and a form to book some.
 import { sure } from './dialog.js';
 import { el, fill, table } from './dom.js';
+import { entriesOf, formFault, tenantField } from './form.js';
 import { all, call } from './net.js';
-import { dayMs, plot } from './plot.js';
+import { plot } from './plot.js';
 import { poll } from './poll.js';
 import { redraw } from './redraw.js';
 import { maySubmit } from './roles.js';
@@ -14,33 +15,28 @@ const hourMs = 3600000;
 export function bookings(root, store) {
   const [formBox, page] = [el('div'), el('div', { class: 'column' })];
   const refusal = el('p', { role: 'alert', class: 'fault banner' });
-  const poller = poll(10000, () => Promise.all([all('/v1/bookings'), all('/v1/gpus')]),
-    ([items, gpus]) => redraw(page, weekCard(items, gpus), bookingTable(items, store.self, change)));
+  const poller = poll(10000, () => Promise.all([all('/v1/bookings'), call('/v1/booking-outlook')]),
+    ([items, outlook]) => redraw(page, weekCard(outlook), bookingTable(items, store.self, change)));
   fill(root, poller.fault, el('div', { class: 'column' }, formBox, refusal, page));
 
   async function change(path, request) {
     refusal.textContent = '';
     await call(path, request).catch((error) => { refusal.textContent = error.message; });
+    formBox.firstChild?.dispatchEvent(new Event('input')); // What was released may be booked again.
     poller.now();
   }
   return {
-    update() { if (!formBox.firstChild && store.pools.length && maySubmit(store.self)) fill(formBox, bookingForm(store, change)); },
+    update() { if (!formBox.firstChild && store.pools.length && maySubmit(store.self)) fill(formBox, bookingForm(store, poller.now)); },
     close: poller.close,
   };
 }
 
-function weekCard(items, gpus) {
-  const now = Date.now();
-  const heldUntil = gpus.map((gpu) => Math.max(0, ...gpu.holders.map((holder) => (holder.runs_until ? Date.parse(holder.runs_until) : Infinity))));
-  const periods = Array.from({ length: 7 * dayMs / hourMs }, (_, hour) => {
-    const from = now + hour * hourMs;
-    const booked = items.filter((item) => Date.parse(item.from) < from + hourMs && Date.parse(item.to) > from).flatMap((item) => item.gpus);
-    return { from, to: from + hourMs, held: heldUntil.filter((until) => until > from).length, booked: new Set(booked).size };
-  });
+function weekCard({ gpus, hours }) {
+  const periods = hours.map((hour) => ({ ...hour, from: Date.parse(hour.from), to: Date.parse(hour.from) + hourMs }));
   const series = [{ key: 'held', name: 'running tasks', style: 'held', area: true }, { key: 'booked', name: 'booked', style: 'needed', area: true }];
-  return card('GPUs in the next seven days', plot({ title: 'GPUs taken', periods, series, top: Math.max(gpus.length, 1) }),
-    el('p', { class: 'dim' }, `In use now: ${num(periods[0].held)} of ${count(gpus.length, 'GPU')}. `,
-      'A task counts until its time limit, or all week if none is known. Queued tasks are not counted.'));
+  return card('GPUs in the next seven days', plot({ title: 'GPUs taken', periods, series, top: Math.max(gpus, 1) }),
+    el('p', { class: 'dim' }, `In use now: ${num(periods[0].held)} of ${count(gpus, 'GPU')}. `,
+      'A task counts until its time limit, or all week if it has none. Queued tasks are not counted.'));
 }
 
 function bookingTable(items, self, change) {
@@ -58,19 +54,39 @@ function bookingTable(items, self, change) {
   ], items, 'No bookings.');
 }
 
-function bookingForm({ self, tenants, pools }, change) {
+// bookingForm books its entries once: its button stays disabled until they are changed or refused.
+function bookingForm({ self, tenants, pools }, done) {
   const nextHour = new Date(Date.now() + hourMs);
   nextHour.setMinutes(-nextHour.getTimezoneOffset(), 0, 0); // The field wants local time, and toISOString writes UTC.
-  const choice = (name, items, selected) => el('select', { name }, options(items.map((item) => item.name), selected));
-  return el('form', { class: 'card inlineform', onsubmit: (event) => {
+  const fault = formFault({ for: 'hours' });
+  const result = el('div', { role: 'status', class: 'formfault' });
+  const button = el('button', { class: 'main' }, 'Book');
+
+  async function book(event) {
     event.preventDefault();
-    const { gpus, from, hours, ...names } = Object.fromEntries(new FormData(event.target));
-    change('/v1/bookings', { method: 'POST', body: { ...names, gpus: Number(gpus), from: new Date(from).toISOString(), for: `${hours}h` } });
+    if (button.disabled) return;
+    button.disabled = true;
+    fault.clear();
+    try {
+      const { gpus, from, hours, ...names } = entriesOf(event.target);
+      const made = await call('/v1/bookings', { method: 'POST', body: { ...names, gpus: Number(gpus), from: new Date(from).toISOString(), for: `${hours}h` } });
+      const text = `Booked ${count(made.gpus.length, 'GPU')} for ${made.tenant}, from ${clock(made.from)} to ${clock(made.to)}`;
+      fill(result, el('p', { class: made.warning && 'note' }, made.warning ? `${text}: ${made.warning}.` : `${text}.`));
+    } catch (error) {
+      fault.show(error);
+      button.disabled = false;
+    }
+    done();
+  }
+
+  return el('form', { class: 'card inlineform', onsubmit: book, oninput: () => {
+    button.disabled = false;
+    result.replaceChildren();
   } },
   field('GPUs', el('input', { name: 'gpus', type: 'number', min: 1, value: '1', required: true })),
   field('From', el('input', { name: 'from', type: 'datetime-local', value: nextHour.toISOString().slice(0, 16), required: true })),
   field('Hours', el('input', { name: 'hours', type: 'number', min: 1, value: '4', required: true })),
-  !self.tenant && field('Tenant', choice('tenant', tenants, self.pays)),
-  pools.length > 1 && field('Pool', choice('pool', pools)),
-  el('button', { class: 'main' }, 'Book'));
+  !self.tenant && tenantField(tenants, self.pays),
+  pools.length > 1 && field('Pool', el('select', { name: 'pool' }, options(pools.map((pool) => pool.name)))),
+  button, fault.element, result);
 }

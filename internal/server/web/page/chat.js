@@ -1,7 +1,9 @@
 // The Chat tab, which shows the conversation of conversation.js.
-import { Conversation } from './conversation.js';
+import { ownerOf } from './chatstore.js';
+import { Conversation, splitThought } from './conversation.js';
 import { el, fill } from './dom.js';
 import { markdown } from './markdown.js';
+import { stageText } from './modelactions.js';
 import { breakdown, seconds, speed } from './modelrequests.js';
 import { noModels } from './models.js';
 import { call } from './net.js';
@@ -10,38 +12,52 @@ import { poll } from './poll.js';
 import { redraw } from './redraw.js';
 import { maySubmit } from './roles.js';
 import { emptyState, options } from './widgets.js';
-import { count, span } from './words.js';
+import { count } from './words.js';
 
 export function chat(root, store, at) {
   if (!maySubmit(store.self)) {
     fill(root, emptyState('Your token is read-only', "To chat, sign in with a tenant's token."));
     return {};
   }
-  const talk = store.conversation ??= new Conversation(`${store.self.how} ${store.self.id}`);
+  const talk = store.conversation ??= new Conversation(ownerOf(store.self));
   talk.model = at.filters.model ?? talk.model;
   let models = null;
   let frame = 0;
   const turns = el('div', { class: 'turns', role: 'log', 'aria-label': 'Conversation', tabindex: 0 });
-  const composer = composerFor(talk, () => { turns.scrollTop = turns.scrollHeight; });
+  const missing = el('p', { role: 'status', class: 'note', hidden: true });
+  const isAvailable = () => !models || models.some((model) => model.id === talk.model);
+  const composer = composerFor(talk, isAvailable, () => {
+    turns.scrollTop = turns.scrollHeight;
+    poller.setInterval(1000);
+    poller.soon();
+  });
   const settings = settingsFor(talk, composer.input);
   const poller = poll(3000, () => call('/v1/models', { headers: { 'Gpupool-View': 'manage' } }), ({ data }) => {
-    const mayChat = (model) => (model.kind ?? 'chat') === 'chat';
-    models = data.filter((model) => mayChat(model) && (!model.unlisted || model.id === talk.model));
-    if (!models.some((model) => model.id === talk.model)) talk.model = (models.find((model) => model.state === 'awake') ?? models[0])?.id ?? '';
-    redraw(settings.model, options(models.map((model) => [model.id, `${model.id} (${model.state})`])));
-    if (settings.model.value !== talk.model) settings.model.value = talk.model;
+    const mayChoose = !talk.model || !models && !at.filters.model && talk.turns.length === 0 && !talk.draft;
+    talk.model = data.find((model) => model.aliases?.includes(talk.model))?.id ?? talk.model;
+    models = data.filter((model) => (model.kind ?? 'chat') === 'chat' && (!model.unlisted || model.id === talk.model));
+    // Once a model is named or shown, only the user changes it: the next message takes the whole conversation along.
+    if (mayChoose && !isAvailable()) talk.model = (models.find((model) => model.state === 'awake') ?? models[0])?.id ?? '';
     draw();
   });
   fill(at.tools, settings.model, settings.buttons);
-  fill(root, poller.fault, el('div', { class: 'chat' }, settings.system, turns, composer.element));
+  fill(root, poller.fault, el('div', { class: 'chat' }, settings.system, turns, missing, composer.element));
 
   function draw() {
     frame = 0;
     const atEnd = turns.scrollHeight - turns.scrollTop - turns.clientHeight < 60;
-    composer.element.hidden = settings.model.hidden = models?.length === 0;
-    redraw(composer.button, talk.running ? 'Stop' : 'Send');
-    redraw(turns, talk.turns.map((turn) => turnElement(turn, talk, models)),
-      talk.turns.length === 0 && models && (models.length ? welcome(talk.model) : noModels(store.self, { elsewhere: true })));
+    const isMissing = Boolean(talk.model) && !isAvailable();
+    poller.setInterval(talk.running && !talk.turns.at(-1)?.answer ? 1000 : 3000);
+    redraw(settings.model, options([...isMissing ? [[talk.model, `${talk.model} (not available)`]] : [],
+      ...(models ?? []).map((model) => [model.id, `${model.id} (${model.state})`])]));
+    if (settings.model.value !== talk.model) settings.model.value = talk.model;
+    composer.element.hidden = settings.model.hidden = models?.length === 0 && !talk.model;
+    missing.hidden = !isMissing;
+    redraw(missing, isMissing && `Model ${talk.model} is not available: it was removed, does not chat, or is not open to you. Choose another to go on.`);
+    settings.draw();
+    composer.draw();
+    redraw(turns, talk.turns.map((turn) => turnElement(turn, talk, models, isAvailable())),
+      talk.turns.length === 0 && models && (models.length ? !isMissing && welcome(talk.model) : noModels(store.self, { elsewhere: true })));
     if (atEnd) turns.scrollTop = turns.scrollHeight;
   }
 
@@ -63,8 +79,12 @@ function settingsFor(talk, input) {
     talk.changed();
   } });
   const system = el('textarea', { class: 'system', rows: 2, 'aria-label': 'System prompt', placeholder: 'System prompt', hidden: !talk.system,
-    value: talk.system, oninput: () => { talk.system = system.value; } });
-  return { model, system, buttons: [
+    value: talk.system, oninput: () => {
+      talk.system = system.value;
+      talk.save();
+    } });
+  const draw = () => { if (talk.system && !system.value) Object.assign(system, { value: talk.system, hidden: false }); };
+  return { model, system, draw, buttons: [
     el('button', { onclick: () => {
       system.hidden = !system.hidden && !talk.system; // A prompt that is in force stays in sight.
       system.focus();
@@ -76,17 +96,32 @@ function settingsFor(talk, input) {
   ] };
 }
 
-function composerFor(talk, onSend) {
+// composerFor has a button of its own for Stop, so that a second click on Send stops nothing.
+function composerFor(talk, isAvailable, onSend) {
   const input = el('textarea', { rows: 2, 'aria-label': 'Message', placeholder: 'Enter sends. Shift+Enter adds a line.', value: talk.draft,
-    oninput: () => { talk.draft = input.value; } });
-  const button = el('button', { class: 'main', onclick: () => (talk.running ? talk.stop() : send()) });
+    oninput: () => {
+      talk.draft = input.value;
+      talk.save();
+    } });
+  const stop = el('button', { 'data-key': 'stop', hidden: true, onclick: () => {
+    talk.stop();
+    input.focus();
+  } }, 'Stop');
+  const button = el('button', { class: 'main', onclick: send }, 'Send');
+
+  function draw() {
+    stop.hidden = !talk.running;
+    button.disabled = Boolean(talk.running) || !isAvailable();
+    input.value ||= talk.draft; // It may have come from another tab.
+  }
 
   function send() {
     const question = input.value;
-    if (talk.running || !talk.model || !question.trim()) return;
+    if (talk.running || !talk.model || !isAvailable() || !question.trim()) return;
     input.value = talk.draft = '';
-    onSend();
+    input.focus();
     talk.send(question);
+    onSend();
   }
 
   function onKey(event) {
@@ -98,22 +133,25 @@ function composerFor(talk, onSend) {
       send();
     }
   }
-  return { input, button, element: el('div', { class: 'compose', onkeydown: onKey }, input, button) };
+  return { input, draw, element: el('div', { class: 'compose', onkeydown: onKey }, input, stop, button) };
 }
 
-function turnElement(turn, talk, models) {
-  // An engine without a reasoning parser leaves the reasoning in the answer.
-  const [, thought = '', answer] = turn.answer.match(/^(?:\s*<think>(.*?)(?:<\/think>|$))?(.*)$/s);
+// answerBlocks lets a wide table scroll, also by keyboard.
+function answerBlocks(text) { return markdown(text).map((block) => (block?.matches('table') ? el('div', { class: 'scrolls', tabindex: 0 }, block) : block)); }
+
+function turnElement(turn, talk, models, mayRetry) {
+  const { thought, answer } = splitThought(turn.answer);
   const reasoning = (turn.reasoning + thought).trim();
   const streaming = turn.state === 'streaming';
   return el('div', { class: 'turn', 'aria-busy': String(streaming) },
     el('p', { class: 'question' }, el('span', { class: 'unseen' }, 'You: '), turn.question),
     el('b', { class: 'speaker' }, speaker(turn, models)),
     reasoning && el('details', null, el('summary', null, streaming && !answer ? 'Reasoning…' : 'Reasoning'), el('p', { class: 'dim' }, reasoning)),
-    el('div', { class: 'answer' }, markdown(answer)),
+    el('div', { class: 'answer' }, answerBlocks(answer)),
+    turn.replaced && el('details', null, el('summary', null, 'Previous answer'), el('div', { class: 'answer' }, answerBlocks(splitThought(turn.replaced).answer))),
     turn.error && el('p', { role: 'alert', class: 'fault banner' }, turn.error),
     el('div', { class: 'row afterword' }, el('span', { class: 'dim' }, statusText(turn, models)), turn.timing && timing(turn.timing, models),
-      !talk.running && turn === talk.turns.at(-1) && el('button', { class: 'link', 'data-key': 'retry', onclick: () => talk.retry() }, 'Try again')));
+      !talk.running && turn === talk.turns.at(-1) && el('button', { class: 'link', 'data-key': 'retry', disabled: !mayRetry, onclick: () => talk.retry() }, 'Try again')));
 }
 
 // speaker names the model that has answered, and the selector that chose it.
@@ -128,9 +166,9 @@ function statusText({ state, answer, reasoning, model }, models) {
   if (state === 'cut') return 'The answer reached its token limit.';
   if (state === 'done' && !answer) return 'The answer was empty.';
   if (state !== 'streaming' || answer || reasoning) return null;
-  const starting = models?.find((m) => m.id === model && m.state !== 'awake')?.copies.find((copy) => copy.starting_s);
-  if (!starting) return 'Waiting for the first token…';
-  return `The model is starting: ${span(starting.starting_s)}${starting.start_s ? ` of about ${span(starting.start_s)}` : ''}…`;
+  const names = models?.find((m) => m.id === model)?.targets ?? [model];
+  const waited = models?.find((m) => names.includes(m.id) && m.stage && (m.waiting > 0 || m.id === model));
+  return waited ? `${waited.id === model ? 'The model' : `Model ${waited.id}`} is ${stageText(waited)}…` : 'Waiting for the first token…';
 }
 
 function timing(request, models) {

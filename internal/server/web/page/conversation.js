@@ -1,34 +1,50 @@
 // A conversation with the models. It outlives the Chat view, so an answer keeps arriving while another view is shown. It
-// is kept in the browser tab's sessionStorage, and calls the public endpoint with the user's own rights.
+// is kept by chatstore.js, and calls the public endpoint with the user's own rights.
+import { loadChat, saveChat } from './chatstore.js';
 import { call, idempotencyKey, open } from './net.js';
 
-const storageKey = 'gpupool.chat';
+// splitThought separates the reasoning that an engine without a reasoning parser leaves in the answer.
+export function splitThought(text) {
+  const [, thought = '', answer] = text.match(/^(?:\s*<think>(.*?)(?:<\/think>\s*|$))?(.*)$/s);
+  return { thought, answer };
+}
+
+// settled returns what stays of a turn that has ended. A second try that fails, or has no answer, leaves the first one's.
+function settled({ previous, ...turn }) {
+  if (!previous) return turn;
+  if (turn.state === 'failed' || !splitThought(turn.answer).answer) return { ...previous, error: turn.error && `The new try failed: ${turn.error}` };
+  return turn.state === 'stopped' ? { ...turn, replaced: previous.answer } : turn;
+}
 
 export class Conversation {
   // A turn is {question, model, answeredBy, answer, reasoning, state, error, timing}. Its state is streaming, done, cut,
   // stopped or failed. answeredBy is the model that the response names, which for a selector is one of its targets.
+  // A second try has the first as previous while it streams, and keeps that answer as replaced if it is stopped.
   turns = [];
   model = '';
   system = '';
   draft = '';
   running = null; // the AbortController of the answer that is streaming
   onChange = null;
+  listeners = new AbortController();
+  leaving = false; // The browser reports the end of its requests as a network error.
 
   constructor(owner) {
     this.owner = owner;
-    try {
-      const stored = JSON.parse(sessionStorage.getItem(storageKey));
-      if (stored?.owner === owner) Object.assign(this, stored);
-    } catch { /* Storage is off, so the conversation starts empty. */ }
-    for (const turn of this.turns) if (turn.state === 'streaming') turn.state = 'stopped'; // A reload ended it.
-    window.onpagehide = () => this.save();
+    this.restore();
+    for (const name of ['beforeunload', 'pagehide']) addEventListener(name, () => { this.leaving = true; }, { signal: this.listeners.signal });
+    addEventListener('pagehide', () => this.save(), { signal: this.listeners.signal });
+  }
+
+  restore() {
+    Object.assign(this, loadChat(this.owner));
+    this.turns = this.turns.map((turn) => (turn.state === 'streaming' ? settled({ ...turn, state: 'stopped' }) : turn)); // A reload ended it.
+    this.onChange?.();
   }
 
   save() {
-    const { owner, turns, model, system, draft } = this;
-    try {
-      sessionStorage.setItem(storageKey, JSON.stringify({ owner, turns, model, system, draft }));
-    } catch { /* Storage is off or full, so a reload loses the conversation. */ }
+    const { turns, model, system, draft } = this;
+    if (!this.listeners.signal.aborted) saveChat(this.owner, { turns, model, system, draft });
   }
 
   changed() {
@@ -44,21 +60,26 @@ export class Conversation {
     this.changed();
   }
 
-  // clear leaves nothing for the next user of this tab.
-  clear() {
-    this.system = this.draft = '';
-    this.restart();
+  // close saves for the last time.
+  close() {
+    this.save();
+    this.listeners.abort();
+    this.stop();
   }
 
-  retry() { this.send(this.turns.pop().question); }
+  retry() {
+    const last = this.turns.pop();
+    this.send(last.question, last.answer ? last : undefined);
+  }
 
-  async send(question) {
+  async send(question, previous) {
     // Many chat templates insist on alternating roles, so questions without an answer are left out.
-    const earlier = this.turns.filter((turn) => turn.answer)
-      .flatMap((turn) => [{ role: 'user', content: turn.question }, { role: 'assistant', content: turn.answer }]);
+    const earlier = this.turns.map((turn) => [turn.question, splitThought(turn.answer).answer]).filter(([, answer]) => answer)
+      .flatMap(([asked, answer]) => [{ role: 'user', content: asked }, { role: 'assistant', content: answer }]);
     const messages = [...this.system.trim() ? [{ role: 'system', content: this.system }] : [], ...earlier, { role: 'user', content: question }];
-    const turn = { question, model: this.model, answer: '', reasoning: '', state: 'streaming' };
+    const turn = { question, model: this.model, answer: '', reasoning: '', state: 'streaming', previous };
     const id = idempotencyKey();
+    this.leaving = false;
     this.turns.push(turn);
     this.running = new AbortController();
     this.changed();
@@ -73,19 +94,22 @@ export class Conversation {
       }
       turn.state = cut ? 'cut' : 'done';
     } catch (error) {
-      Object.assign(turn, this.running.signal.aborted ? { state: 'stopped' } : { state: 'failed', error: error.message });
+      const why = error instanceof TypeError ? 'The connection to the server was lost.' : error.message;
+      Object.assign(turn, this.running.signal.aborted || this.leaving ? { state: 'stopped' } : { state: 'failed', error: why });
     }
     this.running = null;
+    const kept = settled(turn);
+    this.turns = this.turns.map((other) => (other === turn ? kept : other));
     this.changed();
-    if (turn.state === 'failed' || !this.turns.includes(turn)) return;
-    turn.timing = await loggedRequest(id);
-    if (this.turns.includes(turn)) this.changed();
+    if (kept.error || kept.timing || !this.turns.includes(kept) || this.listeners.signal.aborted) return;
+    kept.timing = await loggedRequest(id);
+    if (this.turns.includes(kept)) this.changed();
   }
 }
 
 // choices yields the first choice of each event of a chat completion, with the event's model.
 async function* choices(body, id, signal) {
-  const response = await open('/v1/chat/completions', { method: 'POST', body, signal, headers: { 'X-Request-Id': id } });
+  const response = await open('/v1/chat/completions', { method: 'POST', body, signal, relayed: true, headers: { 'X-Request-Id': id } });
   const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
   let rest = '';
   let complete = false;

@@ -1,5 +1,6 @@
 // Dialogs: a question before an action that loses work, and a small form.
 import { el } from './dom.js';
+import { entriesOf, formFault } from './form.js';
 
 // sure resolves to whether the user chose yes. Both buttons should say what they do, since "Cancel" could mean either.
 export function sure(title, content, yes, { no = 'Leave it as it is', danger = false } = {}) {
@@ -17,19 +18,12 @@ export function sure(title, content, yes, { no = 'Leave it as it is', danger = f
 
 export function textInput(name, attributes) { return el('input', { name, autocomplete: 'off', spellcheck: 'false', ...attributes }); }
 
-// inFormTerms replaces the API's names of fields in an error by their labels.
-export function inFormTerms(message, form) {
-  return message.replace(/\b(?:body|path)\.(\w+)/g, (text, name) => {
-    const label = form.elements[name]?.labels?.[0];
-    return label ? `${label.firstChild.textContent}:` : text;
-  });
-}
-
 // ask shows a form, and passes its trimmed entries to send. If that throws, the form keeps its entries and says why.
-export function ask(title, content, yes, send) {
-  const fault = el('p', { role: 'alert', class: 'fault banner', tabindex: '-1' });
+// names is that of formFault.
+export function ask(title, content, yes, send, names) {
+  const fault = formFault(names);
   const button = el('button', { value: 'yes', class: 'main' }, yes);
-  const form = el('form', { class: 'column', onsubmit: submit }, el('h2', { id: 'dialogtitle' }, title), content, fault,
+  const form = el('form', { class: 'column', onsubmit: submit }, el('h2', { id: 'dialogtitle' }, title), content, fault.element,
     el('div', { class: 'row end' }, el('button', { type: 'button', value: 'no', onclick: () => dialog.close() }, 'Close'), button));
   const dialog = el('dialog', { class: 'ask', 'aria-labelledby': 'dialogtitle', onclose: () => dialog.remove() }, form);
   document.body.append(dialog);
@@ -37,14 +31,13 @@ export function ask(title, content, yes, send) {
 
   async function submit(event) {
     event.preventDefault();
-    fault.textContent = '';
+    fault.clear();
     button.disabled = true; // A second +2h would add again.
     try {
-      await send(Object.fromEntries([...new FormData(form)].map(([name, value]) => [name, value.trim()])));
+      await send(entriesOf(form));
       dialog.close();
     } catch (error) {
-      fault.textContent = inFormTerms(error.message, form);
-      fault.focus();
+      fault.show(error);
     }
     button.disabled = false;
   }

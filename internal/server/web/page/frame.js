@@ -5,7 +5,7 @@
 import { apiKeys } from './apikeys.js';
 import { bookings } from './bookings.js';
 import { chat } from './chat.js';
-import { el, fill } from './dom.js';
+import { el, fill, link } from './dom.js';
 import { events } from './events.js';
 import { filterBar } from './filters.js';
 import { gpus } from './gpus.js';
@@ -20,10 +20,11 @@ import { task } from './task.js';
 import { tasks } from './tasks.js';
 import { tenants } from './tenants.js';
 import { usage } from './usage.js';
+import { emptyState } from './widgets.js';
 
 const viewsByPath = {
   '/': gpus, '/tasks': tasks, '/models': models, '/chat': chat, '/usage': usage, '/submit': submit, '/keys': apiKeys,
-  '/bookings': bookings, '/pools': pools, '/tenants': tenants, '/events': events, task, model,
+  '/bookings': bookings, '/pools': pools, '/tenants': tenants, '/events': events, task, model, unknown,
 };
 
 export class Frame {
@@ -46,6 +47,7 @@ export class Frame {
       this.view.filter?.(this.at.filters);
     });
     listen('click', followLink);
+    addEventListener('click', ignoreSecondClick, { capture: true, signal: this.listeners.signal });
     this.stopKeys = keys();
     this.show();
   }
@@ -79,10 +81,23 @@ export class Frame {
 
   close() {
     this.view?.close?.();
-    this.store.conversation?.clear();
+    this.store.conversation?.close();
+    for (const dialog of document.querySelectorAll('dialog')) dialog.close();
     this.listeners.abort();
     this.stopKeys();
   }
+}
+
+function unknown(root) {
+  fill(root, emptyState(`There is no page at ${location.pathname}`, link('/', null, 'Go to the first page')));
+  return {};
+}
+
+// ignoreSecondClick keeps a double click from acting twice, or on the button that has taken the first one's place.
+function ignoreSecondClick(event) {
+  if (event.detail < 2 || !event.target.closest?.('button:is(.main, .danger, [data-do])')) return;
+  event.preventDefault();
+  event.stopPropagation();
 }
 
 // followLink opens a view without a reload, unless the user asks for a new tab or window.

@@ -1,6 +1,6 @@
 // The GPUs of a small pool, with a row for each holder.
 import { el, link } from './dom.js';
-import { cordonButton, uncordonButton } from './gpuactions.js';
+import { cordonButton, uncordonButton, uncordonSeveralButton } from './gpuactions.js';
 import { keptText } from './kept.js';
 import { runsOn } from './modelmemory.js';
 import { meanUse, taskName, timeSince, timeUntil } from './taskwords.js';
@@ -19,7 +19,8 @@ export function gpuList(page) {
     const hardware = models.map((model) => `${gpus.filter((gpu) => gpu.model === model).length} × ${model}`).join(', ');
     return el('section', { class: 'card flush' },
       el('div', { class: 'row cardhead' }, el('h2', null, host, ' ', el('small', null, hardware, page.store.pools.length > 1 && ` in pool ${gpus[0].pool}`)),
-        cordonButton(gpus, page.store.self, page.reload), i === 0 && link('/?as=map', { 'data-key': 'asmap' }, 'Map')),
+        uncordonSeveralButton(gpus, page.store.self, page.reload), cordonButton(gpus, page.store.self, page.reload),
+        i === 0 && link('/?as=map', { 'data-key': 'asmap' }, 'Map')),
       el('table', { class: 'gpulist', 'aria-label': `GPUs of ${host}` },
         el('thead', null, el('tr', null, headings.map((name) => el('th', { scope: 'col' }, name)))),
         gpus.map((gpu) => gpuRows(gpu, page, models.length > 1))));
@@ -93,7 +94,7 @@ function taskLink({ task: id, name, slice }, overview) {
 function modelsLink(workers, gpu) {
   const engines = workers.flatMap((worker) => worker.engines.filter((engine) => runsOn(engine, worker.devices.indexOf(gpu.id))));
   const awake = engines.filter((engine) => engine.state === 'awake');
-  const names = awake.map((engine) => engine.model).filter(Boolean).join(', ') || `${awake.length || 'none'} awake`;
+  const names = awake.map((engine) => engine.model && engine.model + (engine.removed ? ' (removed)' : '')).filter(Boolean).join(', ') || `${awake.length || 'none'} awake`;
   const text = workers.length > 1 ? `${workers.length} slices hold ${names}` : names;
   return link('/models', { class: 'clip', title: text, 'data-key': `models${gpu.gpu}` }, text);
 }

@@ -1,7 +1,7 @@
 // What there is to say of one GPU, beside the map or below it.
 import { keptText } from './kept.js';
 import { el, fill, link } from './dom.js';
-import { cordonButton, uncordonButton } from './gpuactions.js';
+import { cordonButton, uncordonButton, uncordonSeveralButton } from './gpuactions.js';
 import { call } from './net.js';
 import { timeSince, timeUntil } from './taskwords.js';
 import { clock, mib, percent } from './words.js';
@@ -21,7 +21,8 @@ export function gpuPanel(store, onClose) {
     try {
       const page = await call(`/v1/gpus?limit=1000&host=${encodeURIComponent(store.fleet.hosts[gpu.host].name)}`);
       const g = page.items.find((x) => x.gpu === n);
-      if (g && shown === n) render(element, g, onClose, [cordonButton([g], store.self, load), uncordonButton(g, store.self, load)]);
+      if (g && shown === n) render(element, g, onClose, [cordonButton(page.items, store.self, load, g), uncordonButton(g, store.self, load),
+        uncordonSeveralButton(page.items, store.self, load)]);
     } catch (e) {
       if (shown === n) fill(element, el('p', { role: 'alert' }, e.message));
     }

@@ -67,7 +67,7 @@ export function logView({ path, fileName, mayGrow = () => true, controls, onText
     poller.now();
   }
 
-  const save = () => download(path(0), fileName).catch((error) => { note.textContent = error.message; });
+  const save = () => download(path(0), fileName()).catch((error) => { note.textContent = error.message; });
   const element = el('section', { class: 'card log' },
     el('div', { class: 'row cardhead' }, el('h2', null, 'Log ', note), controls, search, el('button', { onclick: save }, 'Download')),
     poller.fault, screen, resume);

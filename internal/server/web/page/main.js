@@ -1,4 +1,5 @@
 // Signs the user in, and then shows the frame.
+import { eraseChats, fetchChat, offerChats, ownerOf } from './chatstore.js';
 import { el, fill } from './dom.js';
 import { Frame } from './frame.js';
 import { call } from './net.js';
@@ -15,9 +16,10 @@ let store = null;
 // is removed from the history at once.
 async function useLink() {
   const [, kind, token] = location.hash.match(/^#(in|oidc)=(gps_[0-9a-f]+)$/) ?? [];
-  if (!token) return;
+  if (!token) return false;
   history.replaceState(history.state, '', location.pathname + location.search);
   keep((await call(kind === 'in' ? '/v1/session' : '/auth/session', { method: 'POST', token })).token);
+  return true;
 }
 
 function close() {
@@ -34,8 +36,9 @@ function signOut(why) {
 
 async function begin() {
   close();
+  let byLink;
   try {
-    await useLink();
+    byLink = await useLink();
   } catch (error) {
     return signIn(app, begin, error.message);
   }
@@ -50,13 +53,20 @@ async function begin() {
   }
   if (store.self.role === 'inference') return signOut('That is an inference key, which can only call models.');
   frame = new Frame(app, store);
+  if (byLink) fetchChat(ownerOf(store.self), () => store?.conversation?.restore());
   window.gpupool = { store, frame }; // Tests and benchmarks read these.
 }
 
 addEventListener('gpupool:signedout', (event) => { if (frame) signOut(event.detail); });
+addEventListener('gpupool:left', () => {
+  const owner = frame && ownerOf(store.self);
+  if (frame) signOut();
+  eraseChats(owner);
+});
 // A link that is pasted into this tab changes only the fragment, so nothing loads again.
 addEventListener('hashchange', () => { if (location.hash.startsWith('#in=')) begin(); });
 
 joinTabs();
+offerChats();
 if (!current() && !/^#(in|oidc)=/.test(location.hash)) askOtherTabs(begin);
 begin();

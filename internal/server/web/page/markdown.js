@@ -7,7 +7,9 @@ const fence = /^( *)(`{3,}|~{3,})([^`]*)$/;
 const listItem = /^( *)([-*+]|\d{1,9}[.)]) +(.*)/;
 const heading = /^#{1,6} +(.*)/;
 const tableRule = /^\|[ :|-]+$/;
-const spans = /(`[^`]+`|(?<!\w)\*\*[^*\s][^*]*\*\*|(?<![\w*])\*[^*\s](?:[^*]*[^*\s])?\*(?!\w))/;
+const strong = /(?<!\w)\*\*(?:[^*\s]|\*[^*\s][^*]*\*)(?:[^*]|\*[^*\s][^*]*\*)*\*\*/.source; // It may hold emphasis,
+const emphasis = /(?<![\w*])\*[^*\s](?:[^*]|\*\*[^*\s][^*]*\*\*)*(?<!\s)\*(?![\w*])/.source; // and the other way round.
+const spans = new RegExp(`(\`[^\`]+\`|${strong}|${emphasis})`);
 
 export function markdown(text) {
   const lines = text.split(/\r?\n/);
@@ -46,14 +48,15 @@ function item(line) {
 }
 
 function table([head, , ...body]) {
-  const row = (line, tag) => el('tr', null, line.trim().replace(/^\||\|$/g, '').split(/(?<!\\)\|/).map((cell) => el(tag, null, inline(cell.trim()))));
+  const row = (line, tag) => el('tr', null, line.trim().replace(/^\||(?<!\\)\|$/g, '').split(/(?<!\\)\|/)
+    .map((cell) => el(tag, null, inline(cell.trim().replaceAll('\\|', '|')))));
   return el('table', null, el('thead', null, row(head, 'th')), el('tbody', null, body.map((line) => row(line, 'td'))));
 }
 
 function inline(text) {
   return text.split(spans).map((part, i) => {
-    if (i % 2 === 0) return part;
+    if (i % 2 === 0) return part.replaceAll('\\|', '|');
     if (part.startsWith('`')) return el('code', null, part.slice(1, -1));
-    return part.startsWith('**') ? el('strong', null, inline(part.slice(2, -2))) : el('em', null, part.slice(1, -1));
+    return part.startsWith('**') ? el('strong', null, inline(part.slice(2, -2))) : el('em', null, inline(part.slice(1, -1)));
   });
 }

@@ -1,6 +1,8 @@
 // The form that adds a model by its source. The server downloads it, and the catalogue shows the progress.
 import { ask, textInput } from './dialog.js';
 import { el } from './dom.js';
+import { fieldError } from './form.js';
+import { flagsField, gpusField, sourceField, splitWords } from './modelfields.js';
 import { call } from './net.js';
 import { field, meter } from './widgets.js';
 import { mib } from './words.js';
@@ -12,21 +14,16 @@ function defaultName(source) {
   return path.split('/').slice(0, 2).join('/').replace(/@[^:]*/, '').replace(/\.gguf$/, '');
 }
 
-// splitWords splits at spaces outside quotes, as a shell does.
-function splitWords(text) {
-  return (text.match(/(?:"[^"]*"|'[^']*'|\S)+/g) ?? []).map((word) => word.replace(/"([^"]*)"|'([^']*)'/g, '$1$2'));
-}
-
 export function addModelButton(done) {
   const onclick = () => ask('Add a model', [
-    field('Source', textInput('source', { required: true }), 'A Hugging Face ID or URL, such as Qwen/Qwen3-8B, or an absolute path on the server'),
+    sourceField(),
     field('Name', textInput('name'), 'What requests call it. The default is the source.'),
-    field('GPUs', textInput('gpus'), '2, 1/7 or 20GiB. By default it is sized from its files.'),
-    field('Engine flags', textInput('command'), 'Such as --max-model-len 16384'),
+    gpusField(),
+    flagsField(),
   ], 'Add the model', async ({ source, name, gpus, command }) => {
-    const body = { source, name: name || defaultName(source), gpus: gpus || undefined, command: splitWords(command) };
+    const body = { source, name: name || defaultName(source) || source, gpus: gpus || undefined, command: splitWords(command) };
     const { data } = await call('/v1/models', { headers: { 'Gpupool-View': 'manage' } });
-    if (data.some((model) => model.id === body.name)) throw new Error(`A model named ${body.name} exists, and would be replaced: choose another name.`);
+    if (data.some((model) => model.id === body.name)) throw fieldError('name', `A model named ${body.name} exists, and would be replaced: choose another name.`);
     await call('/v1/models', { method: 'PUT', body });
     done();
   });
@@ -34,8 +31,8 @@ export function addModelButton(done) {
 }
 
 // reasonOrProgress draws a download as a bar. The server passes on the last line that the download has printed.
-export function reasonOrProgress({ reason }) {
+export function reasonOrProgress({ reason, stage }) {
   const [, done, total] = reason?.match(/downloaded (\d+) of ([1-9]\d*) MiB$/) ?? [];
   if (total) return meter(done / total, `${mib(Number(done))} of ${mib(Number(total))} downloaded`);
-  return reason && el('small', { class: 'twolines', title: reason }, reason);
+  return reason && reason !== stage?.replaceAll('_', ' ') && el('small', { class: 'twolines', title: reason }, reason);
 }

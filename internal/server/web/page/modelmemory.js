@@ -38,7 +38,7 @@ function memoryBar(ledger, engines) {
 export function runsOn({ device: first = 0, devices = Infinity }, device) { return device >= first && device < first + devices; }
 
 const columns = [
-  { name: 'Model', cell: (engine) => modelName(engine.model) },
+  { name: 'Model', cell: (engine) => modelName(engine.model) + (engine.removed && engine.model ? ' (removed)' : '') },
   { name: 'State', cell: stateText },
   { name: 'GPU', class: 'n', cell: (engine) => mib(engine.gpu_mib) },
   { name: 'Host', class: 'n', cell: (engine) => mib(engine.host_mib) },
@@ -48,7 +48,10 @@ const columns = [
 // The server withholds the name of a model that the caller may not use.
 function modelName(name) { return name || "(another tenant's)"; }
 
-function stateText(engine) { return engine.changes ? `${engine.state} → ${engine.changes}` : engine.state + (engine.on_disk ? ' (disk)' : ''); }
+function stateText(engine) {
+  if (engine.removed) return engine.changes === 'cold' ? 'stopping' : 'finishing its requests';
+  return engine.changes ? `${engine.state} → ${engine.changes}` : engine.state + (engine.on_disk ? ' (disk)' : '');
+}
 
 function segmentClass(engine) {
   if (engine.changes) return 'over';

@@ -14,6 +14,9 @@ export function ttft(requests) {
   return times.length ? [0.5, 0.95].map((q) => seconds(times[Math.ceil(q * times.length) - 1])).join(' / ') : '–';
 }
 
+// summaryTTFT is ttft for one of the server's summaries.
+export function summaryTTFT(summary) { return summary?.ttft_p50_s ? `${seconds(summary.ttft_p50_s)} / ${seconds(summary.ttft_p95_s)}` : '–'; }
+
 // speed writes the tokens per second of an answer, without its waits and pauses.
 export function speed(r) {
   const tokens = r.completion_tokens - (r.ttft_s ? 1 : 0);
@@ -30,7 +33,7 @@ export function goodShare(good, judged) {
 export function requestTable(requests) {
   const longest = Math.max(...requests.map((r) => r.total_s));
   return table('Recent requests', [
-    { name: 'Model', cell: (r) => [r.model, r.selector && el('small', { class: 'dim', title: skipsText(r) }, ` via ${r.selector}`)] },
+    { name: 'Model', cell: (r) => [r.model, r.removed && ' (removed)', r.selector && el('small', { class: 'dim', title: skipsText(r) }, ` via ${r.selector}`)] },
     { name: 'Time', cell: (r) => clock(r.at, true) },
     { name: 'Key', cell: (r) => `${r.key_name || r.key} (${r.tenant})` },
     { name: 'Status', cell: status },
@@ -39,13 +42,16 @@ export function requestTable(requests) {
     { name: 'Total', class: 'n', cell: (r) => seconds(r.total_s) },
     { name: 'Tokens/s', class: 'n', cell: speed },
     { name: 'Where the time went', class: 'wide', cell: (r) => breakdown(r, longest) },
-  ], requests, 'No such request since the server started.');
+  ], requests, 'No such request is among the latest 10,000 since the server started.');
 }
 
 function skipsText({ skipped }) { return skipped && `Skipped ${skipped.map((skip) => `${skip.model} (${skip.reason})`).join(', ')}`; }
 
 // belongsTo reports whether a model has answered a request, or is the selector that the request named.
-export function belongsTo(request, model) { return request.model === model.id || request.selector === model.id; }
+// A removed model may have had its name.
+export function belongsTo(request, model) {
+  return request.model === model.id && !request.removed || request.selector === model.id && Date.parse(request.at) >= 1000 * model.created;
+}
 
 export function runningTable(requests) {
   return table('Running requests', [

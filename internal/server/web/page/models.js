@@ -5,11 +5,11 @@ import { modelButtons, modelState } from './modelactions.js';
 import { addModelButton, reasonOrProgress } from './modeladd.js';
 import { contextsCard } from './modelcontexts.js';
 import { modelMemory } from './modelmemory.js';
-import { belongsTo, goodShare, requestTable, ttft } from './modelrequests.js';
+import { goodShare, requestTable, summaryTTFT } from './modelrequests.js';
 import { selectorRequests, targetsLine } from './modelselector.js';
 import { modelTimeline } from './modeltimeline.js';
 import { all, call } from './net.js';
-import { go, modelAddress } from './place.js';
+import { address, go, modelAddress } from './place.js';
 import { dayMs, plot } from './plot.js';
 import { poll } from './poll.js';
 import { redraw } from './redraw.js';
@@ -25,7 +25,7 @@ export function models(root, store, at) {
   const [above, catalogue, needs, below] = ['column', 'column', 'needs', 'column'].map((name) => el('div', { class: name }));
   const timeline = modelTimeline(changePeriod, (name) => name && go(modelAddress(name)));
   const charts = el('div', { class: 'column', hidden: true }, timeline.element, needs);
-  const poller = poll(2000, () => load(timeline.minutes(), page.gpus), (answer) => {
+  const poller = poll(2000, () => load(timeline.minutes(), page.onlyBad, page.gpus), (answer) => {
     Object.assign(page, answer);
     draw();
   });
@@ -42,10 +42,11 @@ export function models(root, store, at) {
   function draw() {
     const { list, activity } = page;
     if (!list) return;
-    catalogue.hidden = charts.hidden = below.hidden = list.data.length === 0;
+    const finishing = (list.removed ?? []).map((m) => el('p', { class: 'note' }, `Model ${m.id} was removed, and finishes ${count(m.running, 'request')}.`));
+    catalogue.hidden = charts.hidden = below.hidden = list.data.length + finishing.length === 0;
     if (charts.hidden) return redraw(above, noModels(store.self));
     const match = matcher(page.filters.q);
-    redraw(above, summary(page, timeline.minutes()), list.warnings?.map((warning) => el('p', { class: 'note' }, warning)));
+    redraw(above, summary(page), finishing, list.warnings?.map((warning) => el('p', { class: 'note' }, warning)));
     timeline.show(activity, page.gpus, match);
     redraw(needs, needsCard(activity));
     redraw(catalogue, modelsCard(page, match));
@@ -62,14 +63,15 @@ export function models(root, store, at) {
 }
 
 // load also adds the GPUs that models use to gpus, by their IDs.
-async function load(minutes, gpus) {
-  const [list, activity] = await Promise.all([call('/v1/models', { headers: { 'Gpupool-View': 'manage' } }), call(`/v1/model-activity?minutes=${minutes}`)]);
+async function load(minutes, onlyBad, gpus) {
+  const [list, activity] = await Promise.all([call('/v1/models', { headers: { 'Gpupool-View': 'manage' } }),
+    call(address('/v1/model-activity', { minutes, only_bad: onlyBad }))]);
   const unknown = [...activity.spans ?? [], ...list.gpus ?? []].flatMap((user) => user.devices ?? []).filter((id) => !gpus.has(id));
   if (unknown.length) {
     for (const gpu of await all('/v1/gpus')) gpus.set(gpu.id, gpu);
     for (const id of unknown) gpus.set(id, gpus.get(id)); // A GPU that has been removed is not asked for again.
   }
-  return { list, activity, requests: (activity.requests ?? []).sort((a, b) => Date.parse(b.at) - Date.parse(a.at)) };
+  return { list, activity, minutes, requests: (activity.requests ?? []).sort((a, b) => Date.parse(b.at) - Date.parse(a.at)) };
 }
 
 // noModels points at the form, which is on this page unless elsewhere is set.
@@ -79,17 +81,17 @@ export function noModels(self, { elsewhere = false } = {}) {
   return emptyState('No models yet', ...mayRun(self) ? [form, ', or run ', command, '.'] : ['An admin can add one on the Models page, or with ', command, '.']);
 }
 
-function summary({ list, activity, requests }, minutes) {
+function summary({ list, activity: { total, incomplete }, minutes }) {
   const served = list.data.filter((m) => !m.targets); // A selector is on no GPU.
   const states = ['awake', 'asleep', 'cold'].map((state) => [served.filter((m) => m.state === state).length, state]).filter(([n]) => n);
-  const lately = requests.filter((r) => r.verdict && Date.parse(activity.now) - Date.parse(r.at) - 1000 * r.total_s < 60000 * minutes);
   const gpus = new Set((list.gpus ?? []).flatMap((worker) => worker.devices)).size;
-  return tiles([
+  const period = `in the last ${minutes} min`;
+  return [tiles([
     ['Models', `${num(served.length)} on ${count(gpus, 'GPU')}`, states.map((pair) => pair.join(' ')).join(', ')],
-    ['Good requests', goodShare(lately.filter((r) => r.verdict === 'good').length, lately.length), `of ${num(lately.length)} in the last ${minutes} min`],
-    ['TTFT p50 / p95', ttft(lately), `in the last ${minutes} min`],
-    ['Requests running', num(sum(list.data, 'running')), `${num(sum(list.data, 'waiting'))} queued`],
-  ]);
+    ['Good requests', goodShare(total.good, total.judged), `of ${num(total.judged)} ${period}${total.failed ? `; ${num(total.failed)} failed` : ''}`],
+    ['TTFT p50 / p95', summaryTTFT(total), period],
+    ['Requests running', num(sum([...list.data, ...list.removed ?? []], 'running')), `${num(sum(list.data, 'waiting'))} queued`],
+  ]), incomplete && el('p', { class: 'dim' }, `Of these ${minutes} min, ${incomplete}.`)];
 }
 
 function needsCard(activity) {
@@ -108,6 +110,7 @@ function toggle(page, setting, texts) {
   return el('button', { class: 'link', 'data-key': setting, onclick: () => {
     page[setting] = !page[setting];
     page.draw();
+    page.reload();
   } }, texts[Number(page[setting])]);
 }
 
@@ -117,7 +120,7 @@ function modelsCard(page, match) {
   const columns = [
     { name: 'Model', cell: (m) => link(modelAddress(m.id), { 'data-key': `model-${m.id}` }, m.id) },
     { name: 'State', class: 'state', cell: (m) => [modelState(m), reasonOrProgress(m), m.targets && targetsLine(m)] },
-    { name: 'TTFT p50 / p95', class: 'n', cell: (m) => ttft(page.requests.filter((r) => belongsTo(r, m))) },
+    { name: `TTFT p50 / p95, ${page.minutes} min`, class: 'n', cell: (m) => summaryTTFT(page.activity.by_model?.[m.id]) },
     { name: 'Good, in all', class: 'n', cell: (m) => goodShare(used(m, 'good'), used(m, 'judged')) },
     { name: 'KV use', class: 'n', cell: (m) => percent(m.cache?.kv_use) },
     { name: 'Running / queued', class: 'n', cell: (m) => `${num(m.running)} / ${num(m.waiting)}` },
@@ -126,12 +129,11 @@ function modelsCard(page, match) {
   ];
   return el('section', { class: 'card flush' },
     el('div', { class: 'row cardhead' }, el('h2', null, 'Catalogue'), shown.length > fewRows && toggle(page, 'expanded', [`Show all ${shown.length}`, 'Show fewer'])),
-    table('Models', columns, page.expanded ? shown : shown.slice(0, fewRows), 'No model matches the search.'));
+    table('Models', columns, page.expanded ? shown : shown.slice(0, fewRows), match ? 'No model matches the search.' : 'No models.'));
 }
 
 function requestsCard(page, match) {
-  const bad = (r) => r.verdict === 'bad' || r.status !== 'ok' && r.status !== 'left';
-  const shown = page.requests.filter((r) => (!match || match(r.model) || r.selector && match(r.selector)) && (!page.onlyBad || bad(r)));
+  const shown = page.requests.filter((r) => !match || match(r.model) || r.selector && match(r.selector));
   return el('section', { class: 'card flush requests' },
     el('div', { class: 'row cardhead' }, el('h2', null, 'Recent requests'), toggle(page, 'onlyBad', ['Show only slow and failed', 'Show good ones too'])),
     requestTable(shown.slice(0, match || page.onlyBad ? 50 : fewRows)));

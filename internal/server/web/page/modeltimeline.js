@@ -71,7 +71,7 @@ function swapBar(s, { from, to, match, onModel, width }) {
     class: `swap ${s.state} ${s.model ? colourOf(s.model) : ''} ${faded ? 'faded' : ''}`,
     title: `${nameOf(s)}: ${states[s.state]} from ${clock(s.from, true)} for ${span((s.to - s.from) / 1000)}`
       + (s.why ? `\nBegan: ${s.why}` : '') + (s.why_ended ? `\nEnded: ${s.why_ended}` : ''),
-    onclick: () => onModel(s.model),
+    onclick: () => onModel(!s.removed && s.model),
   }, !faded && share * width > 36 ? nameOf(s).split('/').at(-1) : null);
   bar.style.left = `${100 * left}%`;
   bar.style.width = `${100 * share}%`;
@@ -83,4 +83,4 @@ function axis({ from, to, width }) {
   return el('div', { class: 'swapaxis' }, Array.from({ length: steps + 1 }, (_, i) => el('small', null, clock(from + (to - from) * i / steps, true))));
 }
 
-function nameOf(s) { return s.model || "(another tenant's)"; }
+function nameOf(s) { return s.model ? s.model + (s.removed ? ' (removed)' : '') : "(another tenant's)"; }

@@ -8,6 +8,7 @@ export class Refused extends Error {
     super(problem.detail || problem.error?.message || `the server answered ${status}`);
     this.status = status;
     this.code = problem.code || '';
+    this.field = problem.field || problem.errors?.[0]?.where.match(/^\w+\.(?:spec\.)?(\w+)/)?.[1];
     this.retryAfter = problem.retry_after_s || 0;
   }
 }
@@ -25,9 +26,10 @@ const sentenceKeys = new Set(['message', 'detail', 'sooner', 'text']);
 const localise = (value) => (typeof value === 'string' ? here(value) : Array.isArray(value) ? value.map(localise) : value);
 const parse = (json) => JSON.parse(json, (key, value) => (sentenceKeys.has(key) ? localise(value) : value));
 
-export async function open(path, { method = 'GET', body, headers = {}, signal, token, keepalive } = {}) {
+// With relayed, the answer may be an engine's, whose 401 says nothing about the user's token.
+export async function open(path, { method = 'GET', body, headers = {}, signal, token = current(), keepalive, relayed } = {}) {
   // Lists of tasks then have only the beginning of a long command.
-  const all = { Authorization: 'Bearer ' + (token || current()), Prefer: 'return=minimal', ...headers };
+  const all = { Authorization: 'Bearer ' + token, Prefer: 'return=minimal', ...headers };
   if (body !== undefined) all['Content-Type'] = 'application/json';
   let r;
   try {
@@ -39,7 +41,8 @@ export async function open(path, { method = 'GET', body, headers = {}, signal, t
   if (r.ok) return r;
   let problem = {};
   try { problem = parse(await r.text()); } catch { /* not in our shape: the status says it all */ }
-  if (r.status === 401) dispatchEvent(new CustomEvent('gpupool:signedout', { detail: problem.detail }));
+  if (r.status === 401 && relayed) call('/v1/whoami').catch(() => { /* Its own 401 signs the user out. */ });
+  else if (r.status === 401 && token === current()) dispatchEvent(new CustomEvent('gpupool:signedout', { detail: problem.detail }));
   throw new Refused(r.status, problem);
 }
 

@@ -4,7 +4,7 @@ import { current, keep } from './session.js';
 
 const channel = new BroadcastChannel('gpupool.session');
 
-function signOutHere() { dispatchEvent(new CustomEvent('gpupool:signedout')); }
+function signOutHere() { dispatchEvent(new CustomEvent('gpupool:left')); }
 
 // joinTabs answers new tabs, and follows a sign-out in any tab with the same token.
 export function joinTabs() {

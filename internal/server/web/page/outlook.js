@@ -8,16 +8,19 @@ import { clock, count, num } from './words.js';
 const queueHead = 4;
 
 export function nextGPUCard(next, store) {
-  const [answer, why] = nextGPUText(next);
+  const pool = store.pools.find((p) => p.name === next.pool);
+  const allUnusable = pool?.gpus > 0 && pool.unusable >= pool.gpus && !next.available;
+  const [answer, why] = allUnusable ? ['None in service', 'A task would wait until a GPU returns to service.'] : nextGPUText(next);
   return el('section', { class: 'card nextgpu' }, el('h2', null, 'A GPU for you', store.pools.length > 1 && ` in pool ${next.pool}`),
     el('div', { class: 'big' }, answer), el('small', null, why));
 }
 
-function nextGPUText({ blocked, available, guaranteed, ahead, start, start_by: startBy, may_start_sooner: sooner }) {
+function nextGPUText({ blocked, available, guaranteed, ahead, start, start_by: startBy, may_start_sooner: sooner, expires_first: expiresFirst }) {
   const turn = ahead ? `behind ${count(ahead, 'queued task')}` : 'first in the queue';
   if (blocked) return ['At your limit', blocked.message];
   if (available) return ['Now', `${count(available, 'GPU')} available`];
   if (guaranteed) return ['Guaranteed', `Borrowers are preempted for you. You would be ${turn}.`];
+  if (expiresFirst) return ['May expire first', `A GPU is free by about ${clock(startBy ?? start)}, after the pool's queue TTL. You would be ${turn}.`];
   if (startBy) return [`By ${clock(startBy)}`, `From time limits, as the queue stands now. Sooner if a task ends early. You would be ${turn}.`];
   if (start) return [`About ${clock(start)}${sooner ? ' or sooner' : ''}`, `in ${timeUntil(start)}, ${turn}`];
   return ['No estimate', `You would be ${turn}. It is not known when enough tasks end.`];

@@ -25,7 +25,7 @@ export function here() {
   const task = Number(path.match(/^\/tasks\/(\d+)$/)?.[1] ?? 0);
   if (task) return { view: { path: 'task', name: `Task ${task}`, parent: '/tasks', filters: [] }, task, filters };
   if (path === '/models' && filters.model) return { view: { path: 'model', name: filters.model, parent: path, filters: [] }, filters };
-  return { view: views.find((view) => view.path === path) ?? views[0], filters };
+  return { view: views.find((view) => view.path === path) ?? { path: 'unknown', name: 'Not found', filters: [] }, filters };
 }
 
 // address adds the parameters that are not empty to a path.

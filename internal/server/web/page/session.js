@@ -16,7 +16,7 @@ export function keep(t) {
 
 export function forget() {
   memory = '';
-  try { sessionStorage.clear(); } catch { /* nothing was kept */ }
+  try { sessionStorage.removeItem(key); } catch { /* nothing was kept */ }
 }
 
 let memory = '';

@@ -1,12 +1,13 @@
 // The form that submits a task. A submission has an idempotency key, so that a second click or a retry makes one task.
-import { inFormTerms, textInput as input } from './dialog.js';
+import { textInput as input } from './dialog.js';
 import { el, fill } from './dom.js';
+import { entriesOf, fieldError, formFault, tenantField } from './form.js';
 import { call, idempotencyKey } from './net.js';
 import { go } from './place.js';
 import { maySubmit } from './roles.js';
 import { emptyState, field, options } from './widgets.js';
 
-const select = (name, choices, required) => el('select', { name, required }, options(choices));
+const select = (name, choices) => el('select', { name }, options(choices));
 
 export function submit(root, store) {
   if (!maySubmit(store.self)) {
@@ -23,9 +24,9 @@ export function submit(root, store) {
 
 function submitForm(store) {
   let key = idempotencyKey();
-  const fault = el('p', { role: 'alert', class: 'fault banner', tabindex: '-1' });
+  const fault = formFault();
   const form = el('form', { class: 'card submit', onsubmit: send, oninput: keepDraft, onkeydown: sendOnControlEnter },
-    mainFields(store), el('details', null, el('summary', null, 'More options'), moreFields()), fault,
+    mainFields(store), el('details', null, el('summary', null, 'More options'), moreFields()), fault.element,
     el('div', { class: 'row' }, el('button', { class: 'main' }, 'Run'), el('small', null, 'or Ctrl+Enter')));
   for (const [name, value] of Object.entries(store.draft ?? {})) {
     const control = form.elements[name];
@@ -43,21 +44,19 @@ function submitForm(store) {
 
   async function send(event) {
     event.preventDefault();
-    fault.textContent = '';
+    fault.clear();
     try {
       const task = await call('/v1/tasks', { method: 'POST', body: specOf(form, store.self.home), headers: { 'Idempotency-Key': key } });
       keepDraft(); // The next task is often this one with a correction.
       go(task.array ? `/tasks?array=${task.array}` : `/tasks/${task.id}`);
     } catch (error) {
-      fault.textContent = inFormTerms(error.message, form) + (error.retryAfter ? ` Try again in ${error.retryAfter} s.` : '');
-      fault.focus();
+      fault.show(error);
     }
   }
   return form;
 }
 
 function mainFields({ self, pools, tenants }) {
-  const names = tenants.map((tenant) => tenant.name).filter((name) => name !== 'models');
   return [
     field('Command', el('textarea', { name: 'command', rows: 3, required: true, spellcheck: 'false' }),
       "It is run by sh, without your shell's environment. Give the path of a virtualenv's Python."),
@@ -67,7 +66,7 @@ function mainFields({ self, pools, tenants }) {
       field('GPUs', input('gpus', { value: '1', required: true }), '2, 1/7, 20GiB or 2:H100-80GB'),
       field('Time limit', input('max_runtime'), 'Such as 4h, 90 (minutes) or 1-00:00:00. It may then start sooner.'),
       field('Name', input('name', { maxlength: 256 }), 'Optional'),
-      !self.tenant && field('Tenant', select('tenant', [...new Set([self.pays || (names.length === 1 ? names[0] : ''), ...names])], true)),
+      !self.tenant && tenantField(tenants, self.pays),
       pools.length > 1 && field('Pool', select('pool', [['', 'the default pool'], ...pools.map((pool) => pool.name)]))),
   ];
 }
@@ -87,9 +86,8 @@ function moreFields() {
 }
 
 function specOf(form, home) {
-  const entered = [...new FormData(form)].map(([name, value]) => [name, value.trim()]).filter(([, value]) => value);
+  const entered = Object.entries(entriesOf(form)).filter(([, value]) => value);
   const { command, dir, members, cpus, hold, ...texts } = Object.fromEntries(entered);
-  if (!command) throw new Error('Enter a command.');
   return {
     ...texts,
     command: ['sh', '-c', command.replaceAll('\r\n', '\n')],
@@ -103,6 +101,6 @@ function specOf(form, home) {
 // absoluteDirectory resolves a path as a shell in the home directory would.
 function absoluteDirectory(dir, home) {
   if (!dir || dir.startsWith('/')) return dir;
-  if (!home || /^~[^/]/.test(dir)) throw new Error(`The directory ${dir} cannot be resolved here. Give an absolute path, or none.`);
+  if (!home || /^~[^/]/.test(dir)) throw fieldError('dir', `The directory ${dir} cannot be resolved here. Give an absolute path, or none.`);
   return dir.startsWith('~') ? home + dir.slice(1) : `${home}/${dir}`;
 }

@@ -1,18 +1,17 @@
 // A task's page. It leads with the log and the GPU use, or with the reason why the task is not running.
 import { el, fill, link } from './dom.js';
-import { lastBytes, logView } from './logview.js';
 import { call, history } from './net.js';
 import { addressAtStart, isNotebook, notebookCard, serverAddress } from './notebook.js';
-import { address } from './place.js';
 import { poll } from './poll.js';
 import { redraw } from './redraw.js';
 import { maySubmit } from './roles.js';
 import { taskButtons } from './taskactions.js';
 import { detailsCard, historyCard, reasonCard } from './taskdetails.js';
+import { taskLog } from './tasklog.js';
 import { sweepProgress } from './tasks.js';
 import { useCard } from './taskuse.js';
 import { hasEnded, taskName } from './taskwords.js';
-import { badge, card, options } from './widgets.js';
+import { badge, card } from './widgets.js';
 
 export function task(root, store, at) {
   const [lead, logBox, below, beside] = Array.from({ length: 4 }, () => el('div', { class: 'column' }));
@@ -43,6 +42,7 @@ export function task(root, store, at) {
       });
       fill(logBox, log.element);
     }
+    log?.listAttempts();
     draw();
   }
 
@@ -65,20 +65,4 @@ export function task(root, store, at) {
       log?.close();
     },
   };
-}
-
-function taskLog(currentTask, onText) {
-  const { id, gang = 1, exit } = currentTask();
-  const member = el('select', { 'aria-label': 'Member', hidden: gang < 2, onchange: () => {
-    log.jumpToEnd();
-    log.reload();
-  } }, options(Array.from({ length: gang }, (_, i) => [i, `member ${i}`]), exit?.failed_member));
-  const log = logView({
-    path: (tail) => address(`/v1/tasks/${id}/logs`, { member: member.value, tail, tail_bytes: tail && lastBytes }),
-    fileName: `task-${id}.log`,
-    mayGrow: () => !hasEnded(currentTask()),
-    controls: member,
-    onText,
-  });
-  return log;
 }

@@ -47,7 +47,7 @@ export function taskButtons({ task, actions: allowed = [] }, self, refusal, done
 export function sweepButtons({ task, progress }, refusal, done) {
   const unfinished = progress.running + progress.waiting;
   return [
-    progress.failed > (progress.cancelled ?? 0) && { name: 'rerun', text: 'Rerun failed tasks' },
+    progress.rerunnable > 0 && { name: 'rerun', text: 'Rerun failed tasks' },
     unfinished > 0 && { name: 'cancel', text: 'Stop', warning: `This cancels ${count(unfinished, 'task')} for good. ${stopping}` },
   ].filter(Boolean).map((action) => button({ ...action, array: true }, task, refusal, done));
 }

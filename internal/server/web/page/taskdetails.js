@@ -23,7 +23,7 @@ function queueFacts({ task, code: reason, ahead = 0, behind, reservation }) {
   const eligible = !task.held && reason !== 'waiting_for_tasks' && reason !== 'waiting_for_begin';
   return facts([
     ['Position', eligible && `${num(ahead + 1)} in the queue${behind ? `: ${behind}` : ''}`],
-    ['Start', startText(task).replace(/^starts? /, '') + (task.expected_start_late && !task.start_by ? ` (p90: ${clock(task.expected_start_late)})` : '')],
+    ['Start', startText(task).replace(/^starts? /, '') + (task.expected_start_late && !task.start_by && !task.expires_first ? ` (p90: ${clock(task.expected_start_late)})` : '')],
     ['Waited', timeSince(task.submitted)],
     ['Reserved', reservation?.gpus.length && `GPU ${reservation.gpus.join(', ')}`],
     ['Expires', task.waits_until && `${clock(task.waits_until)}, if it still waits for other tenants`],
@@ -76,8 +76,16 @@ export function isMilestone(event) {
     && !(event.kind === 'task.state' && event.fact.state === 'starting');
 }
 
+export function eventText(event) { return event.text.replace(/^is (?=failed|succeeded|expired)/, 'has '); }
+
+export const eventsLost = 'The server keeps its latest events in memory, and a restart clears them.';
+
+// historyCard says so if the events do not reach back to the task's submission.
 export function historyCard(events) {
-  const shown = events.filter((event) => isMilestone(event) && event.kind !== 'task.use').slice(-100);
-  return shown.length > 0 && card('History', el('ol', { class: 'told' }, shown.map((event) =>
-    el('li', null, el('time', { datetime: event.at }, clock(event.at, true)), el('span', null, event.text.replace(/^is (?=failed|succeeded|expired)/, 'has '))))));
+  const milestones = events.filter((event) => isMilestone(event) && event.kind !== 'task.use');
+  const shown = milestones.slice(-100);
+  const lacks = !events.some((event) => event.kind === 'task.submitted') ? `Earlier events are no longer kept. ${eventsLost}`
+    : shown.length < milestones.length && 'These are its last 100 events.';
+  return card('History', lacks && el('p', { class: 'dim' }, lacks), el('ol', { class: 'told' }, shown.map((event) =>
+    el('li', null, el('time', { datetime: event.at }, clock(event.at, true)), el('span', null, eventText(event))))));
 }

@@ -21,9 +21,9 @@ export function tasks(root, store, at) {
   let latest = null;
   const lists = el('div', { class: 'column tasklists' });
   const refusal = el('p', { role: 'alert', class: 'fault banner' });
-  const poller = poll(3000, () => {
+  const poller = poll(3000, async () => {
     const { tenant, pool, state, array, q } = filters;
-    return call(address('/v1/task-overview', { tenant, pool, state, array, search: q, limit }));
+    return { listedWith: filters, ...await call(address('/v1/task-overview', { tenant, pool, state, array, search: q, limit })) };
   }, (answer) => {
     latest = answer;
     draw();
@@ -40,15 +40,15 @@ export function tasks(root, store, at) {
   function draw() {
     const { running, queued } = latest;
     const ended = filters.state ? latest.ended : withoutUnfinishedSweeps(latest.ended);
-    picker.keep([...running.rows, ...queued.rows]);
+    picker.keep([...running.rows, ...queued.rows], latest.listedWith);
     const narrowed = filters.q || filters.tenant || filters.array || !['queued', 'active', undefined].includes(filters.state);
     const others = narrowed ? 0 : privateQueued(queued, store, filters.pool);
     const sweep = filters.array && [...running.rows, ...queued.rows, ...ended.rows].find((row) => row.progress);
     const sections = [['Running', running], ['Queued', queued], ['Ended', ended]].filter(([, list]) => list.tasks > 0);
     redraw(lists, sweep && el('section', { class: 'card' },
       el('div', { class: 'row cardhead' }, el('h2', null, `Sweep ${taskName(sweep.task)} `, el('small', null, `array ${sweep.task.array_spec}`)),
-        sweep.progress.failed > (sweep.progress.cancelled ?? 0) && link(address('/tasks', { array: filters.array, state: 'failed,expired' }), { class: 'button' }, 'Show failed'),
-        maySubmit(store.self) && sweepButtons(sweep, refusal, poller.now)), sweepProgress(sweep.progress)),
+        sweep.progress.rerunnable > 0 && link(address('/tasks', { array: filters.array, state: 'failed,expired' }), { class: 'button' }, 'Show failed'),
+        maySubmit(store.self) && sweepButtons(sweep, refusal, poller.now)), sweepProgress(sweep.progress), sweepLinks(sweep.progress)),
     sections.map(([name, list]) => section(name, list, store, picker, limit < maxLimit && showMore)),
     sections.length === 0 && noTasks(narrowed || filters.pool, filters.state, others, store.self),
     others > 0 && el('p', { class: 'dim' }, `Other tenants have ${count(others, 'task')} queued. Positions count them too.`));
@@ -95,9 +95,15 @@ function section(name, list, store, picker, showMore) {
 }
 
 // rerunLinks connects a sweep to the one that reruns its failed tasks, which has a number of its own.
-function rerunLinks({ task, count: folded }) {
-  return folded === 1 && [['rerun of', task.rerun_of], ['rerun as', task.rerun_as]].filter(([, id]) => id)
-    .map(([text, id]) => el('div', null, el('small', null, link(`/tasks/${id}`, null, `${text} #${id}`))));
+function rerunLinks({ task, count: folded, progress }) {
+  return folded === 1 ? linkLines(task, (id) => `/tasks/${id}`) : progress && sweepLinks(progress);
+}
+
+function sweepLinks(progress) { return linkLines(progress, (id) => `/tasks?array=${id}`); }
+
+function linkLines({ rerun_of: original, rerun_as: rerun }, hrefOf) {
+  return [['rerun of', original], ['rerun as', rerun]].filter(([, id]) => id)
+    .map(([text, id]) => el('div', null, el('small', null, link(hrefOf(id), null, `${text} #${id}`))));
 }
 
 const reason = ({ task }) => el('span', { class: 'dim twolines', title: task.reason.message }, task.reason.message);
@@ -135,9 +141,12 @@ function activity(row) {
     el('span', { class: 'dim clip' }, placeText(task) && `on ${placeText(task)}`));
 }
 
-// sweepProgress separates the expired and the cancelled tasks, which the API also counts as failed.
-export function sweepProgress({ size, succeeded, failed, running, waiting, expired = 0, cancelled = 0 }) {
-  const parts = Object.entries({ succeeded, failed: failed - expired - cancelled, expired, cancelled, running, queued: waiting }).filter(([, n]) => n);
-  return el('div', { class: 'progress' }, bar(parts.map(([state, n]) => ({ share: n / size, class: state }))),
-    el('small', null, parts.map(([state, n]) => `${num(n)} ${state}`).join(', ')));
+// sweepProgress separates the expired, the cancelled and the rerun tasks, which the API also counts as failed.
+export function sweepProgress({ size, succeeded, failed, running, waiting, expired = 0, cancelled = 0, recovered = 0, rerunning = 0 }) {
+  const parts = [
+    [succeeded, 'succeeded'], [recovered, 'succeeded', 'succeeded in a rerun'], [failed - expired - cancelled - recovered - rerunning, 'failed'],
+    [expired, 'expired'], [cancelled, 'cancelled'], [rerunning, 'running', 'being rerun'], [running, 'running'], [waiting, 'queued'],
+  ].filter(([n]) => n);
+  return el('div', { class: 'progress' }, bar(parts.map(([n, state]) => ({ share: n / size, class: state }))),
+    el('small', null, parts.map(([n, state, text = state]) => `${num(n)} ${text}`).join(', ')));
 }

@@ -38,6 +38,7 @@ export function timeUntil(time) { return roughSpan((Date.parse(time) - Date.now(
 
 export function startText(task) {
   if (task.held) return 'on hold';
+  if (task.expires_first) return `may expire${task.waits_until ? ` at ${clock(task.waits_until)},` : ''} before it can start`;
   if (task.start_by) return `starts by ${clock(task.start_by)} at the latest`;
   if (task.expected_start) return `starts about ${clock(task.expected_start)}${task.may_start_sooner ? ' or sooner' : ''}`;
   if (Date.parse(task.begin) > Date.now()) return `not before ${clock(task.begin)}`;

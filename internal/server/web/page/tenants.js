@@ -3,13 +3,21 @@ import { bar, el, fill, link, table } from './dom.js';
 import { matcher } from './filters.js';
 import { askQuota } from './quota.js';
 import { mayAdminister } from './roles.js';
+import { addedCard, tokenButton, tokenCard } from './tenanttoken.js';
 import { count, num } from './words.js';
 
 export function tenants(root, store, at) {
   let filters = at.filters;
   let warning = '';
+  const [news, page] = [el('div', { class: 'column' }), el('div')];
+  const showToken = (token) => {
+    fill(news, tokenCard(token));
+    news.scrollIntoView({ block: 'nearest' });
+  };
+  fill(root, el('div', { class: 'column' }, news, page));
   const edit = mayAdminister(store.self) && ((tenant) => askQuota(tenant, store.tenants, (answer) => {
     warning = answer.warning;
+    if (!tenant && answer.name !== '*') fill(news, addedCard(answer.name, showToken));
     store.loadPools();
   }));
   fill(at.tools, edit && el('button', { 'data-key': 'newtenant', onclick: () => edit(null) }, 'Add a tenant'));
@@ -18,13 +26,13 @@ export function tenants(root, store, at) {
     const match = matcher(filters.q);
     const list = store.tenants.filter((t) => !match || match(t.name));
     const most = Math.max(1, ...list.map((t) => Math.max(t.held_gpus, t.limit_gpus || 0, t.guarantee_gpus || 0)));
-    fill(root, warning && el('p', { class: 'note', role: 'alert' }, warning), el('p', { class: 'tools dim', role: 'status' }, count(list.length, 'tenant')), table('Tenants', columns(most, edit), list, 'No tenant matches the search.'));
+    fill(page, warning && el('p', { class: 'note', role: 'alert' }, warning), el('p', { class: 'tools dim', role: 'status' }, count(list.length, 'tenant')), table('Tenants', columns(most, edit, showToken), list, 'No tenant matches the search.'));
   }
 
   return { update(topics) { if (topics.has('tenants')) render(); }, filter(f) { filters = f; render(); } };
 }
 
-function columns(most, edit) {
+function columns(most, edit, showToken) {
   return [
     { name: 'Tenant', cell: (t) => link('/?tenant=' + encodeURIComponent(t.name), null, t.name) },
     { name: 'Allocated', class: 'n', cell: (t) => num(t.held_gpus) },
@@ -34,8 +42,9 @@ function columns(most, edit) {
     { name: 'Running', class: 'n', cell: (t) => ofMost(t.running, t.max_running) },
     { name: 'Queued', class: 'n', cell: (t) => link(`/tasks?state=queued&tenant=${encodeURIComponent(t.name)}`, null, ofMost(t.waiting, t.max_waiting)) },
     { name: 'Weight', class: 'n', cell: (t) => num(t.weight) },
-    edit && { name: 'Actions', class: 'n acts', cell: (t) => (t.configured ? el('small', null, 'set in the configuration file')
-      : el('button', { 'data-key': `quota-${t.name}`, 'aria-label': `Set quota of ${t.name}`, onclick: () => edit(t) }, 'Set quota')) },
+    edit && { name: 'Actions', class: 'n acts', cell: (t) => [t.configured ? el('small', null, 'set in the configuration file')
+      : el('button', { 'data-key': `quota-${t.name}`, 'aria-label': `Set quota of ${t.name}`, onclick: () => edit(t) }, 'Set quota'),
+    t.name !== 'models' && tokenButton(t.name, showToken, 'Token')] },
   ].filter(Boolean);
 }
 

@@ -21,6 +21,10 @@ export function meter(share, text, kind = 'held') {
   return el('div', { class: `meter ${kind}` }, bar([{ share, class: kind }]), el('span', null, text));
 }
 
+export function legend(entries) {
+  return el('ul', { class: 'legend' }, Object.entries(entries).map(([kind, name]) => el('li', null, el('i', { class: `seg ${kind}` }), name)));
+}
+
 export function emptyState(title, ...advice) { return el('div', { class: 'card emptystate' }, el('h2', null, title), el('p', null, advice)); }
 
 export function field(name, input, hint) {
