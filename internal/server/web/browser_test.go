@@ -270,3 +270,65 @@ func (b *tab) accessible(where string) {
 		b.t.Errorf("%s: axe finds (%s) %s: %s\n  %s", where, f.Impact, f.ID, f.Help, strings.Join(f.Nodes, "\n  "))
 	}
 }
+
+// serveForBrowser is serve for a test of the long run that needs a browser.
+func serveForBrowser(t *testing.T, shape, settings string) *pool {
+	t.Helper()
+	hosttest.Long(t)
+	chromium(t)
+	return serve(t, shape, settings)
+}
+
+// lacks waits until the page no longer shows a text.
+func (b *tab) lacks(text string) {
+	b.t.Helper()
+	b.until(fmt.Sprintf("!document.body.innerText.includes(%q)", text))
+}
+
+// set enters a value as a user does, once its control exists.
+func (b *tab) set(selector, value string) {
+	b.t.Helper()
+	b.until(fmt.Sprintf("document.querySelector(%q)", selector))
+	b.exec(fmt.Sprintf(`const control = document.querySelector(%q); control.value = %q
+		for (const name of ['input', 'change']) control.dispatchEvent(new Event(name, {bubbles: true}))`, selector, value))
+}
+
+// doubleClick clicks twice with the mouse on the place where an element is at first.
+func (b *tab) doubleClick(selector string) {
+	b.t.Helper()
+	at := js[[]float64](b, fmt.Sprintf("(r => [r.x + r.width / 2, r.y + r.height / 2])(document.querySelector(%q).getBoundingClientRect())", selector))
+	for count := 1; count <= 2; count++ {
+		b.do(chromedp.MouseClickXY(at[0], at[1], chromedp.ClickCount(count)))
+		b.exec("await new Promise(requestAnimationFrame)")
+	}
+}
+
+// recordWrites keeps the page's requests other than GET in window.writes, as {path, body}.
+func (b *tab) recordWrites() {
+	b.t.Helper()
+	b.exec(`const real = fetch; window.writes = []; window.fetch = (path, how) => {
+		if (how.method !== 'GET') writes.push({path, body: how.body && JSON.parse(how.body)})
+		return real(path, how)
+	}`)
+}
+
+// download clicks a button that saves a file, and returns the file's text.
+func (b *tab) download(selector string) string {
+	b.t.Helper()
+	b.exec("window.saved = null; window.makeURL ??= URL.createObjectURL; URL.createObjectURL = (blob) => makeURL(window.saved = blob)")
+	b.click(selector)
+	b.until("window.saved")
+	return js[string](b, "saved.text()")
+}
+
+// checkScreens is a quicker checkLooks: in one theme, and with axe only on the desktop, where it ends.
+func (b *tab) checkScreens(name string) {
+	b.t.Helper()
+	for _, s := range []screen{phone, desktop} {
+		b.do(chromedp.EmulateViewport(int64(s.width), int64(s.height)))
+		where := fmt.Sprintf("%s-%d", name, s.width)
+		b.screenshot(where)
+		b.fits(where)
+	}
+	b.accessible(name)
+}

@@ -14,6 +14,7 @@ import (
 
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/core/engine"
 	"github.com/gpupool/gpupool/internal/core/gpu"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/journal/memory"
@@ -22,6 +23,7 @@ import (
 	"github.com/gpupool/gpupool/internal/server"
 	"github.com/gpupool/gpupool/internal/server/config"
 	"github.com/gpupool/gpupool/internal/server/datadir"
+	"github.com/gpupool/gpupool/internal/server/loop"
 	"github.com/gpupool/gpupool/internal/site/driver/fake"
 	"github.com/gpupool/gpupool/internal/site/local"
 	"github.com/gpupool/gpupool/internal/site/runner/process"
@@ -43,7 +45,7 @@ func TestMain(m *testing.M) {
 		os.Exit(inspect.Main(os.Stdin))
 	}
 	if len(os.Args) > 2 && os.Args[1] == engineCommand {
-		fmt.Println(runCannedEngine(os.Args[2]))
+		fmt.Println(runCannedEngine(os.Args[2], os.Args[3:]))
 		os.Exit(1)
 	}
 	code := m.Run()
@@ -63,6 +65,10 @@ type pool struct {
 	token string // the admin token
 	admin *client.Client
 	gpus  *fake.Driver
+
+	config  config.Config
+	journal *memory.Journal
+	stop    func()
 }
 
 // processes run on this machine, without containers.
@@ -93,36 +99,18 @@ func serve(t testing.TB, shape, settings string) *pool {
 	ok(t, err)
 	c.Server.Data, c.Server.Listen = p.data, "127.0.0.1:0"
 	c.Process.DefaultUser = fmt.Sprintf("%d:%d", os.Geteuid(), os.Getegid()) // As root, tenants would get accounts.
-	log := slog.New(slog.NewTextHandler(t.Output(), &slog.HandlerOptions{Level: slog.LevelWarn}))
 	hosts, err := fake.ParseHosts(shape)
 	ok(t, err)
-	gpus, err := fake.New(hosts, gpu.Builtin(), fake.Options{Load: fake.LoadFile(filepath.Join(p.data, "fake-load"), func(err error) { t.Error(err) })})
+	p.gpus, err = fake.New(hosts, gpu.Builtin(), fake.Options{Load: fake.LoadFile(filepath.Join(p.data, "fake-load"), func(err error) { t.Error(err) })})
 	ok(t, err)
-	p.gpus = gpus
-	runs, err := process.New(filepath.Join(p.data, "run"), process.Options{ShimCommand: []string{os.Args[0], shimCommand}, Log: log})
-	ok(t, err)
-	ready := make(chan string, 1)
-	s, err := server.Listen(t.Context(), server.Options{Config: c, Log: log, Ready: func(url string) { ready <- url }, Worker: []string{os.Args[0], models}})
-	ok(t, err)
-	ctx, stop := context.WithCancel(context.Background())
-	ended := make(chan error, 1)
-	go func() {
-		err := s.Serve(ctx, memory.New(), server.Site{Name: "fake", Hardware: "fake GPUs", Site: local.New(gpus, processes{runs}, local.Options{PollInterval: time.Second, Log: log})})
-		s.Close()
-		ended <- err
-	}()
+	p.config, p.journal, p.stop = c, memory.New(), func() {}
 	t.Cleanup(func() {
 		if p.admin != nil {
 			p.cancelAll()
 		}
-		stop()
-		ok(t, <-ended)
+		p.stop()
 	})
-	select {
-	case p.url = <-ready:
-	case err := <-ended:
-		t.Fatalf("the server did not come up: %v", err)
-	}
+	p.start()
 	b, err := os.ReadFile(filepath.Join(p.data, datadir.AdminToken))
 	ok(t, err)
 	p.token = strings.TrimSpace(string(b))
@@ -133,6 +121,50 @@ func serve(t testing.TB, shape, settings string) *pool {
 		return len(pools) > 0 && pools[0].FreeGPUs > 0
 	})
 	return p
+}
+
+func (p *pool) start() {
+	t := p.t
+	t.Helper()
+	log := slog.New(slog.NewTextHandler(t.Output(), &slog.HandlerOptions{Level: slog.LevelWarn}))
+	runs, err := process.New(filepath.Join(p.data, "run"), process.Options{ShimCommand: []string{os.Args[0], shimCommand}, Log: log})
+	ok(t, err)
+	ready := make(chan string, 1)
+	s, err := server.Listen(t.Context(), server.Options{Config: p.config, Log: log, Ready: func(url string) { ready <- url }, Worker: []string{os.Args[0], models}})
+	ok(t, err)
+	ctx, cancel := context.WithCancel(context.Background())
+	ended := make(chan error, 1)
+	go func() {
+		site := local.New(p.gpus, processes{runs}, local.Options{PollInterval: time.Second, Log: log})
+		err := s.Serve(ctx, p.journal, server.Site{Name: "fake", Hardware: "fake GPUs", Site: site})
+		s.Close()
+		ended <- err
+	}()
+	select {
+	case p.url = <-ready:
+	case err := <-ended:
+		cancel()
+		t.Fatalf("the server did not come up: %v", err)
+	}
+	p.stop = func() {
+		cancel()
+		ok(t, <-ended)
+	}
+}
+
+// restart replaces the server by one with the same journal and address. Tasks and engines keep running. The events are
+// applied to the journal meanwhile, past the API's checks.
+func (p *pool) restart(events ...engine.Event) {
+	p.t.Helper()
+	p.stop()
+	p.stop = func() {}
+	p.journal.Open()
+	w, err := loop.Recover(p.t.Context(), server.EngineConfig(p.config), p.journal, 0)
+	ok(p.t, err)
+	_, err = w.Apply(p.t.Context(), work.TimeOf(time.Now()), events...)
+	ok(p.t, err)
+	p.config.Server.Listen = strings.TrimPrefix(p.url, "http://")
+	p.start()
 }
 
 func (p *pool) client(token string) *client.Client {

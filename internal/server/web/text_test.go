@@ -36,6 +36,8 @@ func TestUsersText(t *testing.T) {
 		{screen, "\x1b[999999999B\x1b[999999999Cx", "|" + strings.Repeat(" ", 500) + "x"},
 		{html, "**a** `<b>` 2 * 3 * 4 ![x](y)", "<p><strong>a</strong> <code>&lt;b&gt;</code> 2 * 3 * 4 ![x](y)</p>"},
 		{html, "|a|\n|-|\n|b|", "<table><thead><tr><th>a</th></tr></thead><tbody><tr><td>b</td></tr></tbody></table>"},
+		{html, "***a*** **b *c* d** *e **f** g*", "<p><strong><em>a</em></strong> <strong>b <em>c</em> d</strong> <em>e <strong>f</strong> g</em></p>"},
+		{html, "|a \\| b|\n|-|", "<table><thead><tr><th>a | b</th></tr></thead><tbody></tbody></table>"},
 		{code, "  ```py\n  # **a**\n      b", "# **a**\n    b"},
 		{code, "````\n```\n````\nafter", "```"},
 		{address, "http://0.0.0.0:8888/lab?token=a1\nhttp://localhost:6006/", "http://localhost:8888/lab?token=a1"},
