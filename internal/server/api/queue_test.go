@@ -176,7 +176,7 @@ func TestArray(t *testing.T) {
 		ok(t, err)
 		return e.Array.Failed == 1 && e.Array.Running == 1
 	})
-	if *e.Array != (apitype.Progress{Size: 5, Failed: 1, Running: 1, Waiting: 3}) {
+	if *e.Array != (apitype.Progress{Size: 5, Failed: 1, Running: 1, Waiting: 3, Rerunnable: 1}) {
 		t.Errorf("the array's progress is %+v", *e.Array)
 	}
 	_, err = w.bob.CancelArray(t.Context(), first.ID)

@@ -66,6 +66,7 @@ func (imageRunner) ValidateContainer(work.Container) error { return nil }
 // Each setting of a model is changed, and changed back, while the model serves. The endpoint and the clients must then get
 // what they get from a server that began with that value.
 func TestEachSettingTakesEffect(t *testing.T) {
+	t.Setenv("HF_HUB_OFFLINE", "1") // The size of a new source would be asked of the hub.
 	settings, plain := modelSettings(t), vllmModel(t, "m", modelfiletest.Tiny())
 	bases := []apitype.ModelSpec{vllmModel(t, "base", modelfiletest.Tiny()), vllmModel(t, "base2", modelfiletest.Tiny())}
 	for f := range reflect.TypeFor[apitype.ModelSpec]().Fields() {

@@ -22,7 +22,7 @@ func fortyModels(p *pool) []byte {
 	report.Rows = []apitype.ReportRow{} // The one answer stands for every grouping.
 	report.Models = &apitype.ModelReport{ModelSavings: apitype.ModelSavings{HeldHours: 5, StaticHours: 14, DedicatedHours: 40, Judged: 100, Good: 97}}
 	var list apitype.ModelList
-	activity := apitype.ModelActivity{Now: time.Now()}
+	activity := apitype.ModelActivity{Now: time.Now(), Total: apitype.RequestSummary{Requests: 40, Judged: 40, TTFTP50S: 11.5, TTFTP95S: 11.5}}
 	for i := range 40 {
 		name := fmt.Sprintf("example/a-model-with-a-long-name-%d", i)
 		if i == 0 {

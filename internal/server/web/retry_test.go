@@ -21,6 +21,8 @@ func TestNoGPUs(t *testing.T) {
 		Response.json({...await (await real(path, how)).json(), hosts: [], gpus: [], items: []}) : real(path, how)`)
 	b.sees("No GPUs yet")
 	b.checkLooks("no-gpus")
+	b.exec(`const real = fetch; window.fetch = async (path, how) => path === '/v1/booking-outlook' ?
+		Response.json({...await (await real(path, how)).json(), gpus: 0}) : real(path, how)`)
 	b.visit("/bookings")
 	b.sees("0 of 0 GPUs")
 	b.checkConsole()
