@@ -34,7 +34,6 @@ type NextGPU struct {
 
 	StartBy        *time.Time `json:"start_by,omitempty" doc:"Latest start in the present order, from time limits. If present, start is no estimate: show this instead"`
 	MayStartSooner bool       `json:"may_start_sooner,omitempty" doc:"A task of unknown length could end before start"`
-	ExpiresFirst   bool       `json:"expires_first,omitempty" doc:"The pool's queue TTL would end before start_by, or else before start"`
 }
 
 // UseHistory is a task's measured GPU use over time. It is kept in memory, and gets coarser as the task runs on.

@@ -2,7 +2,6 @@ package engine
 
 import (
 	"slices"
-	"time"
 
 	"github.com/gpupool/gpupool/internal/core/engine/quota"
 	"github.com/gpupool/gpupool/internal/core/queue"
@@ -16,7 +15,6 @@ type NextGPU struct {
 	Guaranteed bool          // it is within the guaranteed quota, so it may preempt borrowers
 	Ahead      int           // queued tasks that would rank before it
 	Start      StartEstimate // if it had to wait for running tasks to end; without Late
-	TTL        time.Duration // its queue TTL; 0 for none
 }
 
 // NextGPU estimates when a tenant would get one more GPU of a pool. It costs as much as EstimateStarts.
@@ -34,7 +32,6 @@ func (e *Engine) NextGPU(poolName, tenant string) (next NextGPU) {
 		}
 		next.Guaranteed = e.quota.Claimable(tenant) > 0 && e.quota.WithinGuarantee(tenant, poolName, 1000, oneGPU)
 	}
-	next.TTL = p.TTL
 	next.Ahead = e.pools.aheadOfNewTask(p, tenant, next.Guaranteed)
 	if next.Ahead < maxEstimates {
 		next.Start = e.estimator.startOfNewTask(plain, next.Ahead)

@@ -42,17 +42,16 @@ func TestModelsPageCountsEveryRequest(t *testing.T) {
 }
 
 func TestNoStartIsPromisedAfterTheTTL(t *testing.T) {
-	p := serveForBrowser(t, "1x1xH100-80GB", "queue: {ttl: 1h}\n")
+	p := serveForBrowser(t, "1x1xH100-80GB", "")
 	ann := p.tenant("ann", apitype.TenantSpec{})
 	p.reach(p.submit(apitype.TaskSpec{Tenant: "default", MaxRuntime: "8h"}).ID, "running")
-	queued := p.submit(apitype.TaskSpec{Name: "late", Tenant: "ann", MaxRuntime: "1h"}).ID
+	queued := p.submit(apitype.TaskSpec{Name: "late", Tenant: "ann", MaxRuntime: "1h", TTL: "1h"}).ID
 	b := open(t, p, desktop, ann, "/")
 	for _, path := range []string{"/tasks", taskPath(queued), "/"} {
 		b.visit(path)
 		b.sees("before it can start")
 		b.lacks("at the latest")
 	}
-	b.sees("May expire first")
 	b.checkScreens("expires")
 }
 

@@ -160,9 +160,6 @@ func (r Reader) NextGPU(pool, tenant string) apitype.NextGPU {
 	if out.Available == 0 {
 		out.Start, out.StartBy, out.MayStartSooner = expectedStart(next.Start), knownTime(next.Start.AtLatest), next.Start.MaybeSooner
 	}
-	if start := cmp.Or(out.StartBy, out.Start); start != nil && next.TTL > 0 {
-		out.ExpiresFirst = start.After(st.liveNow().Add(next.TTL).Std())
-	}
 	return out
 }
 

@@ -15,12 +15,11 @@ export function nextGPUCard(next, store) {
     el('div', { class: 'big' }, answer), el('small', null, why));
 }
 
-function nextGPUText({ blocked, available, guaranteed, ahead, start, start_by: startBy, may_start_sooner: sooner, expires_first: expiresFirst }) {
+function nextGPUText({ blocked, available, guaranteed, ahead, start, start_by: startBy, may_start_sooner: sooner }) {
   const turn = ahead ? `behind ${count(ahead, 'queued task')}` : 'first in the queue';
   if (blocked) return ['At your limit', blocked.message];
   if (available) return ['Now', `${count(available, 'GPU')} available`];
   if (guaranteed) return ['Guaranteed', `Borrowers are preempted for you. You would be ${turn}.`];
-  if (expiresFirst) return ['May expire first', `A GPU is free by about ${clock(startBy ?? start)}, after the pool's queue TTL. You would be ${turn}.`];
   if (startBy) return [`By ${clock(startBy)}`, `From time limits, as the queue stands now. Sooner if a task ends early. You would be ${turn}.`];
   if (start) return [`About ${clock(start)}${sooner ? ' or sooner' : ''}`, `in ${timeUntil(start)}, ${turn}`];
   return ['No estimate', `You would be ${turn}. It is not known when enough tasks end.`];

@@ -39,7 +39,7 @@ export function tasks(root, store, at) {
 
   function draw() {
     const { running, queued } = latest;
-    const ended = filters.state ? latest.ended : withoutUnfinishedSweeps(latest.ended);
+    const ended = filters.state ? latest.ended : withoutUnfinishedSweeps(latest.ended, [...running.rows, ...queued.rows]);
     picker.keep([...running.rows, ...queued.rows], latest.listedWith);
     const narrowed = filters.q || filters.tenant || filters.array || !['queued', 'active', undefined].includes(filters.state);
     const others = narrowed ? 0 : privateQueued(queued, store, filters.pool);
@@ -67,9 +67,9 @@ export function tasks(root, store, at) {
   };
 }
 
-// withoutUnfinishedSweeps leaves out the folded rows of sweeps that go on. Their other rows count their ended tasks.
-function withoutUnfinishedSweeps(list) {
-  const goesOn = ({ count: folded, progress }) => folded > 1 && progress?.running + progress?.waiting > 0;
+// withoutUnfinishedSweeps leaves out the folded rows of sweeps that have an unfinished row, which counts their ended tasks.
+function withoutUnfinishedSweeps(list, unfinished) {
+  const goesOn = ({ count: folded, task }) => folded > 1 && unfinished.some((row) => row.task.array === task.array);
   const hidden = list.rows.filter(goesOn).reduce((n, row) => n + row.count, 0);
   return { ...list, rows: list.rows.filter((row) => !goesOn(row)), tasks: list.tasks - hidden };
 }
