@@ -55,7 +55,7 @@ func (h *History) Activity(q Query) apitype.ModelActivity {
 	if len(recent) == maxRecent && endOf(recent[0]).After(from) {
 		a.Incomplete = fmt.Sprintf("only the last %s are covered, because the server keeps %d requests in memory", since(endOf(recent[0])), maxRecent)
 	} else if h.began.After(from) {
-		a.Incomplete = fmt.Sprintf("only the last %s are covered, because the server has served no longer", since(h.began))
+		a.Incomplete = fmt.Sprintf("only the last %s are covered, because the server started then", since(h.began))
 	}
 	return a
 }

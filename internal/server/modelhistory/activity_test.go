@@ -20,7 +20,7 @@ func TestSummaryCoversItsPeriod(t *testing.T) {
 			}
 		}
 		add(7, "a", "unavailable")
-		unittest.Contains(t, "a new server", h.Activity(Query{Period: time.Minute}).Incomplete, "has served no longer")
+		unittest.Contains(t, "a new server", h.Activity(Query{Period: time.Minute}).Incomplete, "the server started then")
 		time.Sleep(2 * time.Minute)
 		add(40, "a", "unavailable")
 		add(100, "b", "")

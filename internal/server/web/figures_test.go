@@ -34,7 +34,7 @@ func TestModelsPageCountsEveryRequest(t *testing.T) {
 	b := open(t, p, desktop, p.token, "/models")
 	b.set("[aria-label='Period of the timeline']", "60")
 	b.sees("of 140 in the last 60 min; 40 failed")
-	b.sees("because the server has served no longer")
+	b.sees("because the server started then")
 	b.checkScreens("failures")
 	b.click("[data-key=onlyBad]")
 	b.until("document.querySelectorAll('.requests td .fault').length === 40")
