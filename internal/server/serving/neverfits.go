@@ -12,7 +12,7 @@ import (
 
 // A model that can never fit must not reach the scheduler, which would evict others for each of its starts. It is refused
 // as soon as its size is known: from its files at an add or a set, from the hub's list of them, or after their download.
-// One that is stored or declared already stays, and is not started.
+// One that is stored or declared already stays, and is not started if that is certain to fail.
 
 // hubTimeout limits the wait of an add or a set for the hub's list of files.
 const hubTimeout = 10 * time.Second
@@ -32,7 +32,19 @@ func (rs *resolver) neverFits(rm *resolvedModel) error {
 	return rs.checkFitsHost(rm)
 }
 
-// withholdIfTooLarge keeps a stored model from the scheduler while it can never fit. An engine that has run disproves the
+// neverStarts is neverFits for a model that stays, and so counts only what makes every start fail. llama.cpp reads from
+// disk what exceeds the host's memory, and a context that gpupool has chosen is shortened after a start without room for it.
+func (rs *resolver) neverStarts(rm resolvedModel) error {
+	if !rm.kind.MustFitGPU {
+		return nil
+	}
+	if rm.chosenContext() > 0 {
+		rm.options.AutoContext = true // It then needs no particular KV cache.
+	}
+	return rs.neverFits(&rm)
+}
+
+// withholdIfTooLarge keeps a stored model from the scheduler while it can never start. An engine that has run disproves the
 // estimate, and a revision with a fallback gets its one trial.
 func (rs *resolver) withholdIfTooLarge(rm *resolvedModel) {
 	state := rm.stored.History.Latest().State
@@ -40,7 +52,7 @@ func (rs *resolver) withholdIfTooLarge(rm *resolvedModel) {
 	if !hasNeverRun || rm.Previous != nil || rm.Unprepared || rm.hasNoGPU() {
 		return
 	}
-	if err := rs.neverFits(rm); err != nil {
+	if err := rs.neverStarts(*rm); err != nil {
 		rm.isTooLarge, rm.Unprepared = true, true
 		rm.UnreadyReason, rm.FilesReason = "it is too large for the pool's GPUs: gpupool models show says why", err.Error()
 	}
@@ -73,5 +85,9 @@ func (pr *preparer) checkPreparedFit(def catalog.Model, p *catalog.Prepared) err
 	}
 	m.files = fileMetadata{} // The resolver's own read may not have finished.
 	m.files.Info = p.Files
-	return pr.resolver.neverFits(pr.resolver.sizeForPool(*m, nil, m.LoRA))
+	m = pr.resolver.sizeForPool(*m, nil, m.LoRA)
+	if def.FromConfig {
+		return pr.resolver.neverStarts(*m)
+	}
+	return pr.resolver.neverFits(m)
 }

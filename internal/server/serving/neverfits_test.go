@@ -59,3 +59,17 @@ func TestDownloadThatCanNeverFitFailsItsPreparation(t *testing.T) {
 	must(t, err)
 	unittest.Contains(t, "fit", s.preparer.checkPreparedFit(def, prepared), "can never fit")
 }
+
+func TestModelThatMayStillStartIsNotWithheld(t *testing.T) {
+	s := servingWith(t, vllmModel(t, "m", modelfiletest.Qwen14B()))
+	long := *s.described("m")
+	long.options.ContextTokens, long.files.ContextTokens = 0, 1<<20
+	unittest.Contains(t, "a whole command keeps its context", s.resolver.neverStarts(long), "can never fit")
+	long.Source = "org/m"
+	must(t, s.resolver.neverStarts(long))
+
+	spilling := *s.described("m")
+	spilling.kind.MustFitGPU, spilling.kind.SplitsLayers, spilling.files.WeightsMiB = false, true, 1<<30
+	unittest.Contains(t, "a new model beyond the host's memory", s.resolver.neverFits(&spilling), "can never fit")
+	must(t, s.resolver.neverStarts(spilling))
+}
