@@ -64,6 +64,9 @@ func (pr *preparer) checkHubFit(ctx context.Context, def catalog.Model) error {
 	if _, onHub := hub.ParseSource(def.Source, def.Env); !onHub || !def.LacksCommand() || pr.inPod(&def) || pr.isAutoscaled() {
 		return nil
 	}
+	if def.Prepared != nil && def.Prepared.Spec.Source == def.Source { // A new flag needs no hub, and keeps its commit.
+		return nil
+	}
 	ctx, cancel := context.WithTimeout(ctx, hubTimeout)
 	defer cancel()
 	sizes := &catalog.Prepared{GPUMiB: pr.pool.largestGPUMiB(&def)}
