@@ -15,6 +15,7 @@ import (
 	"github.com/gpupool/gpupool/internal/models/catalog"
 	"github.com/gpupool/gpupool/internal/models/engine"
 	"github.com/gpupool/gpupool/internal/models/inspect"
+	"github.com/gpupool/gpupool/internal/models/phase"
 	"github.com/gpupool/gpupool/internal/models/prepare"
 	"github.com/gpupool/gpupool/internal/site/people"
 	"github.com/gpupool/gpupool/internal/site/runner"
@@ -112,7 +113,7 @@ func (pr *preparer) describe(def *catalog.Model, m *apitype.Model) {
 	if p := pr.byModel[def.Name]; def.LacksCommand() || p != nil && def.Source != "" {
 		p = cmp.Or(p, &preparation{})
 		m.Reason, m.Loading = cmp.Or(p.failure, p.progress, preparing), m.Loading || p.load
-		if m.Stage = ""; p.failure == "" {
+		if m.Stage = ""; p.failure == "" && m.State != string(phase.Awake) { // The revision before it may serve meanwhile.
 			m.Stage = apitype.StagePreparing
 		}
 		if m.Revision != nil && p.failure != "" {
