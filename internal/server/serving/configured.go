@@ -181,6 +181,7 @@ func (rl *reloader) reconcile(ctx context.Context, specs []apitype.ModelSpec) (c
 			return nil, nil, err
 		}
 	}
+	slices.Sort(removed)
 	if err := rl.store.saveAll(ctx, updates); err != nil {
 		return nil, nil, err
 	}
@@ -322,7 +323,7 @@ func (rl *reloader) removable(all []catalog.Model, problems map[string]*problem)
 		}
 		rest = append(rest, def)
 	}
-	// Adapters go first, since one that stays keeps its base.
+	// Adapters go first, since one that stays keeps its base, and one that goes may have only its base's tenants.
 	slices.SortStableFunc(doomed, func(a, b catalog.Model) int { return min(len(b.Base), 1) - min(len(a.Base), 1) })
 	for _, def := range doomed {
 		if err := whyNeeded(&def, rest); err != nil {
@@ -331,7 +332,6 @@ func (rl *reloader) removable(all []catalog.Model, problems map[string]*problem)
 			names = append(names, def.Name)
 		}
 	}
-	slices.Sort(names)
 	return names
 }
 
