@@ -46,11 +46,6 @@ func (o OwnSettings) applyTo(s *work.Spec) *work.Spec {
 	return s
 }
 
-// HasHighPriority reports whether any of the new tasks has it.
-func (ev Rerun) HasHighPriority() bool {
-	return ev.Spec.Priority == work.High || slices.ContainsFunc(ev.Own, func(o OwnSettings) bool { return o.Priority == work.High })
-}
-
 func (ev Rerun) apply(e *Engine) { e.out.Err = e.admission.rerun(ev) }
 
 func (ad *admission) rerun(ev Rerun) error {

@@ -1,7 +1,6 @@
 package api
 
 import (
-	"cmp"
 	"context"
 
 	"github.com/gpupool/gpupool/client/apitype"
@@ -32,13 +31,19 @@ func (s *taskAPI) rerunnableTask(ctx context.Context, id work.TaskID) (query.Tas
 	return t, s.checkMayEnter(callerFrom(ctx), t)
 }
 
-// checkRerunPriority is checkAdmission's rule for the tasks that have a priority of their own.
-func (s *taskAPI) checkRerunPriority(c caller, ev engine.Rerun) error {
-	if !ev.HasHighPriority() || c.seesAllTenants() {
-		return nil
+// dropForbiddenPriorities gives the array's priority to the tasks that an operator has raised, unless the caller may raise
+// them too. They would otherwise keep the whole array from being rerun.
+func (s *taskAPI) dropForbiddenPriorities(c caller, ev *engine.Rerun) {
+	raised := ev.Spec
+	raised.Priority = work.High
+	if c.seesAllTenants() || s.Loop.CheckPriority(&raised) == nil {
+		return
 	}
-	ev.Spec.Priority = work.High
-	return s.Loop.CheckPriority(&ev.Spec)
+	for i := range ev.Own {
+		if ev.Own[i].Priority == work.High {
+			ev.Own[i].Priority = ev.Spec.Priority
+		}
+	}
 }
 
 // rerunTask submits an ended task again.
@@ -61,7 +66,8 @@ func (s *taskAPI) rerunTask(ctx context.Context, in *struct {
 		ev.Spec.ByOwner, ev.Spec.ByAdmin = false, false
 	}
 	ev.Spec.ByToken = callerFrom(ctx).token()
-	if err := cmp.Or(s.checkAdmission(callerFrom(ctx), &ev.Spec), s.checkRerunPriority(callerFrom(ctx), ev)); err != nil {
+	s.dropForbiddenPriorities(callerFrom(ctx), &ev)
+	if err := s.checkAdmission(callerFrom(ctx), &ev.Spec); err != nil {
 		return nil, err
 	}
 	if err := s.RequireGroups(ctx, ev.Spec.Tenant); err != nil {

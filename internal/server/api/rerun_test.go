@@ -42,3 +42,25 @@ func TestRerunShell(t *testing.T) {
 		t.Errorf("the rerun is %+v in %s, want it in the new directory", third, shell.Dir)
 	}
 }
+
+func TestRerunOfAnArrayWithARaisedTask(t *testing.T) {
+	w := start(t, options{pools: []work.Pool{{Name: "main", Mode: work.Dynamic, HighPriority: work.HighPriorityRule{Restricted: true}}}})
+	first := w.submit(w.alice, apitype.TaskSpec{Array: "0-1", Hold: true}).ID
+	_, err := w.admin.Change(t.Context(), first+1, apitype.TaskChange{Priority: "high"})
+	ok(t, err)
+	for id := first; id < first+2; id++ {
+		_, err = w.alice.Act(t.Context(), id, "release")
+		ok(t, err)
+		var x apitype.Task
+		w.poll("it runs", func() bool { x, _ = w.alice.Task(t.Context(), id); return x.State == "running" })
+		w.finish(x, 0, 1)
+		w.poll("it has failed", func() bool { x, _ = w.alice.Task(t.Context(), id); return x.State == "failed" })
+	}
+	rerun, err := w.alice.Rerun(t.Context(), first, true, apitype.RerunSpec{})
+	ok(t, err)
+	second, err := w.alice.Task(t.Context(), rerun.Task.ID+1)
+	ok(t, err)
+	if second.Priority != "normal" {
+		t.Errorf("the rerun of the raised task has %s priority", second.Priority)
+	}
+}
