@@ -11,7 +11,8 @@ import (
 const outlookHours = 7 * 24
 
 // BookingOutlook counts the GPUs that tasks and bookings take in the next week. Every caller gets the same counts, because
-// a tenant cannot see the time limits behind them.
+// a tenant cannot see the time limits behind them. The hours are those of the clock: if they began now, polling would
+// reveal each limit to the second.
 func (r Reader) BookingOutlook() (out apitype.BookingOutlook) {
 	st := r.lock()
 	defer st.Unlock()
@@ -29,11 +30,12 @@ func (r Reader) BookingOutlook() (out apitype.BookingOutlook) {
 	}
 	out.GPUs = len(heldUntil)
 	bookings, clocks := st.Bookings(), st.clocks()
+	first := clocks.ToWall(now).Std().Truncate(time.Hour)
 	for hour := range outlookHours {
-		from := now.Add(time.Duration(hour) * time.Hour)
-		taken, booked := apitype.TakenGPUs{From: clocks.ToWall(from).Std()}, map[int]bool{}
+		taken, booked := apitype.TakenGPUs{From: first.Add(time.Duration(hour) * time.Hour)}, map[int]bool{}
+		from := clocks.ToEngine(work.TimeOf(taken.From))
 		for _, until := range heldUntil {
-			if until > from {
+			if until > max(from, now) {
 				taken.Held++
 			}
 		}
