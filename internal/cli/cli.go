@@ -112,11 +112,6 @@ func rootCmd(env *cmdenv.Env) *cobra.Command {
 	f.BoolFunc("json", "same as -o json", func(string) error { env.Flags.Output = "json"; return nil })
 	cmdenv.CompleteFlagValues(root, "output", cmdenv.Outputs...)
 	root.PersistentPreRunE = func(*cobra.Command, []string) error { return env.CheckOutput() }
-
-	f.StringVar(&env.Flags.TLS.CA, "ca", "", "the same as $GPUPOOL_CA")
-	f.StringVar(&env.Flags.TLS.Cert, "cert", "", "the same as $GPUPOOL_CERT")
-	f.StringVar(&env.Flags.TLS.Key, "key", "", "the same as $GPUPOOL_KEY")
-	cmdenv.HideFlags(f, "ca", "cert", "key")
 	root.SetHelpFunc(func(c *cobra.Command, _ []string) {
 		if c.HasParent() {
 			commandHelp(env.Out, c)

@@ -3,7 +3,6 @@ package cli
 import (
 	"errors"
 	"fmt"
-	"io"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -64,7 +63,6 @@ func suggestCommand(root *cobra.Command, err error) error {
 }
 
 func completionCmd(env *cmdenv.Env) *cobra.Command {
-	var noDescriptions bool
 	c := &cobra.Command{
 		Use: "completion SHELL", Short: "Print a shell completion script for bash, fish or zsh",
 		Example: `  gpupool completion bash | sudo tee /etc/bash_completion.d/gpupool >/dev/null
@@ -72,43 +70,24 @@ func completionCmd(env *cmdenv.Env) *cobra.Command {
   gpupool completion zsh | sudo tee /usr/local/share/zsh/site-functions/_gpupool >/dev/null`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(_ *cobra.Command, args []string) error {
-			return cmdenv.Usagef("unknown shell %q: use bash, fish, zsh or powershell", args[0])
+			return cmdenv.Usagef("unknown shell %q: use bash, fish or zsh", args[0])
 		},
 	}
-	for _, shell := range []string{"bash", "fish", "zsh", "powershell"} {
+	add := func(shell string, write func(root *cobra.Command) error) {
 		c.AddCommand(&cobra.Command{
-			Use:    shell,
-			Short:  "Print the completion script for " + shell,
-			Args:   cobra.NoArgs,
-			Hidden: shell == "powershell",
-			RunE: func(c *cobra.Command, _ []string) error {
-				return writeCompletion(env.Out, c.Root(), shell, !noDescriptions)
-			},
+			Use:   shell,
+			Short: "Print the completion script for " + shell,
+			Args:  cobra.NoArgs,
+			RunE:  func(c *cobra.Command, _ []string) error { return write(c.Root()) },
 		})
 	}
-	c.PersistentFlags().BoolVar(&noDescriptions, "no-descriptions", false, "complete names only")
-	cmdenv.HideFlags(c.PersistentFlags(), "no-descriptions")
+	add("bash", func(root *cobra.Command) error { return root.GenBashCompletionV2(env.Out, true /* descriptions */) })
+	add("fish", func(root *cobra.Command) error { return root.GenFishCompletion(env.Out, true /* descriptions */) })
+	add("zsh", func(root *cobra.Command) error { return root.GenZshCompletion(env.Out) })
 	return c
 }
 
-func writeCompletion(w io.Writer, root *cobra.Command, shell string, withDescriptions bool) error {
-	switch {
-	case shell == "bash":
-		return root.GenBashCompletionV2(w, withDescriptions)
-	case shell == "fish":
-		return root.GenFishCompletion(w, withDescriptions)
-	case shell == "zsh" && withDescriptions:
-		return root.GenZshCompletion(w)
-	case shell == "zsh":
-		return root.GenZshCompletionNoDesc(w)
-	case withDescriptions:
-		return root.GenPowerShellCompletionWithDesc(w)
-	}
-	return root.GenPowerShellCompletion(w)
-}
-
-// addSynonyms accepts the names that Slurm and Kubernetes users know for our commands and flags. Help mentions
-// them, unlike the names of earlier releases (see cmdenv.Hidden).
+// addSynonyms accepts the names that Slurm and Kubernetes users know for our commands and flags. Help mentions them.
 func addSynonyms(root *cobra.Command) {
 	const taskFilters = "partition=pool account=tenant"
 	for _, x := range []struct{ path, names, flags string }{

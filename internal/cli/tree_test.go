@@ -17,15 +17,6 @@ import (
 	"github.com/gpupool/gpupool/internal/cli/top"
 )
 
-// TestAliasesAreHidden: help and completion show only today's names.
-func TestAliasesAreHidden(t *testing.T) {
-	for _, x := range [][]string{{"submit", "--help"}, {"--cert", "--help"}, {"set-mode", "pools", "--help"}, {"--days", "report", "--help"}, {"submit", "__complete", ""}} {
-		if code, out, _ := runApp(t.Context(), x[1:]...); code != 0 || out == "" || strings.Contains(out, x[0]+" ") || strings.Contains(out, x[0]+"\t") {
-			t.Errorf("%q: exit code %d, and %s is shown:\n%s", x[1:], code, x[0], out)
-		}
-	}
-}
-
 // TestTree checks the conventions that every command's help must follow.
 func TestTree(t *testing.T) {
 	n := 0
@@ -34,6 +25,9 @@ func TestTree(t *testing.T) {
 		n++
 		if len(c.Short) > 80 || strings.HasSuffix(c.Short, ".") || c.Short == "" {
 			t.Errorf("%s: the help of a command is one line of at most 80 characters, without a full stop: %q", c.CommandPath(), c.Short)
+		}
+		if c.Hidden && c.Parent().Name() != "ray" { // Ray's tasks have two entry points.
+			t.Errorf("%s is hidden: document it, or delete it", c.CommandPath())
 		}
 		if c.Args == nil && c.HasParent() && !c.DisableFlagParsing && !strings.Contains(c.Use, "...") {
 			t.Errorf("%s accepts any number of arguments", c.CommandPath())

@@ -18,7 +18,6 @@ import (
 
 func (a *app) auditCmd() *cobra.Command {
 	var q client.AuditQuery
-	var asCSV bool
 	c := &cobra.Command{
 		Use:   "audit",
 		Short: "Show the audit log",
@@ -34,13 +33,6 @@ func (a *app) auditCmd() *cobra.Command {
 			}
 			if q.Since, q.Until, err = cmdenv.ParsePeriod(q.Since, q.Until, time.Now()); err != nil {
 				return errors.New(err.Error()) // It is no usage error, because releases exit with 1 for a bad time.
-			}
-			if asCSV && a.Structured() {
-				return cmdenv.Usagef("--csv and -o %s contradict each other: choose one", a.Flags.Output)
-			}
-			if asCSV {
-				return format.CSV(a.Out, api.Audit(ctx, q),
-					"at request operation method path object by name how role tenant from forwarded status code took_ms omitted")
 			}
 			for e, err := range api.Audit(ctx, q) {
 				if err != nil {
@@ -58,8 +50,6 @@ func (a *app) auditCmd() *cobra.Command {
 	f.StringVar(&q.Until, "until", "", "end of the period, in the same forms as --since; a date includes that day")
 	f.StringVar(&q.Tenant, "tenant", "", "only requests from this tenant")
 	f.StringVar(&q.By, "by", "", "only requests from this token or user ID (see gpupool tokens)")
-	f.BoolVar(&asCSV, "csv", false, "print CSV with a header")
-	cmdenv.HideFlags(f, "csv")
 	return c
 }
 

@@ -57,7 +57,7 @@ func (a *app) logIn(ctx context.Context, args []string, tokenFromStdin bool) err
 	if err != nil {
 		return err
 	}
-	tlsFiles := a.FindTLS(datadir.Server{CA: logins.Servers[server].CA})
+	tlsFiles := cmdenv.FindTLS(datadir.Server{CA: logins.Servers[server].CA})
 	config, err := tlsFiles.Config()
 	if err != nil {
 		return cmdenv.Usage(err)

@@ -25,16 +25,7 @@ type app struct{ *cmdenv.Env }
 // Commands returns the commands about tenants and credentials.
 func Commands(env *cmdenv.Env) []*cobra.Command {
 	a := &app{env}
-	secrets := a.secretsCmd()
-	tokens := a.tokensCmd()
-	tenants := a.tenantsCmd()
-	audit := a.auditCmd()
-	// The subcommands of earlier releases remain as hidden aliases.
-	secrets.AddCommand(cmdenv.Hidden(cmdenv.AliasOfParent(secrets, "list", cobra.NoArgs))...)
-	tokens.AddCommand(cmdenv.Hidden(cmdenv.AliasOfParent(tokens, "list", cobra.NoArgs), a.revokeTokenAlias())...)
-	tenants.AddCommand(cmdenv.Hidden(a.tenantTokenAlias(), a.tenantRevokeAlias())...)
-	audit.AddCommand(cmdenv.Hidden(a.auditExportAlias())...)
-	return []*cobra.Command{tenants, a.quotaCmd(), tokens, secrets, audit, a.loginCmd(), a.logoutCmd(), a.openCmd()}
+	return []*cobra.Command{a.tenantsCmd(), a.quotaCmd(), a.tokensCmd(), a.secretsCmd(), a.auditCmd(), a.loginCmd(), a.logoutCmd(), a.openCmd()}
 }
 
 func (a *app) tenantsCmd() *cobra.Command {

@@ -1,4 +1,4 @@
-// Package admin implements the commands that run on the server's machine: serve, doctor, service, configCmd, backup,
+// Package admin implements the commands that run on the server's machine: serve, doctor, service, config, backup,
 // restore and journal. They reach drivers and journals only through [Host].
 package admin
 
@@ -47,20 +47,5 @@ type app struct {
 // Commands returns the commands that work on the server's machine.
 func (h Host) Commands(env *cmdenv.Env) []*cobra.Command {
 	a := &app{env, h}
-	service := a.serviceCmd()
-	configCmd := a.configCmd()
-	journal := a.journalCmd()
-	// The subcommands of earlier releases remain as hidden aliases. AliasOfParent runs the parent command with the
-	// named flag, so "config schema" means "config --schema". DetachAs takes its group apart, so it gets a fresh one.
-	service.AddCommand(cmdenv.Hidden(cmdenv.DetachAs(a.serviceCmd(), "remove", "uninstall"), a.serviceStatusAlias())...)
-	configCmd.AddCommand(preferExistingFile(cmdenv.Hidden(
-		cmdenv.AliasOfParent(configCmd, "check FILE", cobra.ExactArgs(1)),
-		cmdenv.AliasOfParent(configCmd, "example", cobra.NoArgs),
-		cmdenv.AliasOfParent(configCmd, "schema", cobra.NoArgs, "schema"),
-		a.rulesAlias(configCmd)))...)
-	journal.AddCommand(preferExistingFile(cmdenv.Hidden(
-		cmdenv.AliasOfParent(journal, "verify [ADDRESS]", cobra.MaximumNArgs(1)),
-		cmdenv.AliasOfParent(journal, "inspect [ADDRESS]", cobra.MaximumNArgs(1), "facts"),
-		a.compactAlias()))...)
-	return []*cobra.Command{a.serveCmd(), a.doctorCmd(), service, configCmd, a.backupCmd(), a.restoreCmd(), journal}
+	return []*cobra.Command{a.serveCmd(), a.doctorCmd(), a.serviceCmd(), a.configCmd(), a.backupCmd(), a.restoreCmd(), a.journalCmd()}
 }

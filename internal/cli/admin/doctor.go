@@ -88,7 +88,7 @@ Exit codes: 0 if no check fails (there may be warnings), 1 if one does, 2 for a 
 				ServeOptions:  o,
 				Server:        a.Flags.Server,
 				OnlyItsServer: a.NamesDataDir(),
-				TLS:           a.FindTLS(datadir.Server{}),
+				TLS:           cmdenv.FindTLS(datadir.Server{}),
 				FloorProblem:  a.floorProblem,
 			})
 			if err != nil {

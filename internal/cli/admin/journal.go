@@ -21,7 +21,6 @@ const (
 	JournalVerify  = "verify"
 	JournalInspect = "inspect"
 	JournalAdopt   = "adopt"
-	JournalCompact = "compact"
 	JournalBackup  = "backup"
 	JournalRestore = "restore"
 )
@@ -38,9 +37,6 @@ type JournalOptions struct {
 	Progress func(done int)            // called with the number of records since the last call; never nil
 	Show     func(apitype.Event) error // for inspect: prints a fact (a recorded state change)
 	Task     uint64                    // for inspect: only this task's facts; 0 = all
-	From, To uint64                    // for inspect: the range of records, inclusive; 0 = unbounded
-	Tail     int                       // for inspect: only this many of the newest; 0 = all
-	Follow   bool                      // for inspect: keep printing new records of a shared journal
 }
 
 // JournalReport is the result of an operation on a journal.
@@ -59,7 +55,7 @@ type JournalReport struct {
 
 func (a *app) journalCmd() *cobra.Command {
 	var facts bool
-	inspect := JournalOptions{Show: a.PrintEvent}
+	inspect := JournalOptions{Operation: JournalInspect, Show: a.PrintEvent}
 	c := &cobra.Command{
 		Use:   "journal [ADDRESS]",
 		Short: "Verify, inspect, export or import the journal",
@@ -74,11 +70,7 @@ stop the server first. Tasks keep running.`,
   gpupool journal --facts --task 17
   gpupool journal export backup.journal`,
 		RunE: func(c *cobra.Command, args []string) error {
-			if inspect.Tail < 0 {
-				return cmdenv.Usagef("--tail %d is out of range: expected 0 or more", inspect.Tail)
-			}
-			if facts || inspect.Follow || inspect.From > 0 || inspect.To > 0 || inspect.Tail > 0 {
-				inspect.Operation = JournalInspect
+			if facts {
 				return a.runJournal(c, inspect, args, nil)
 			}
 			return a.runJournal(c, JournalOptions{Operation: JournalVerify}, args, func(w io.Writer, r JournalReport) {
@@ -112,11 +104,6 @@ stop the server first. Tasks keep running.`,
 	c.PersistentFlags().String("config", "", "server configuration file, for the journal's address and password")
 	c.Flags().BoolVar(&facts, "facts", false, "print the journal's records")
 	c.Flags().Uint64Var(&inspect.Task, "task", 0, "with --facts: only this task's records")
-	c.Flags().Uint64Var(&inspect.From, "from", 0, "print facts from this record on")
-	c.Flags().Uint64Var(&inspect.To, "to", 0, "print facts up to this record")
-	c.Flags().IntVar(&inspect.Tail, "tail", 0, "print only this many of the newest facts")
-	c.Flags().BoolVarP(&inspect.Follow, "follow", "f", false, "keep printing new facts of a shared journal")
-	cmdenv.HideFlags(c.Flags(), "from", "to", "tail", "follow")
 	return c
 }
 

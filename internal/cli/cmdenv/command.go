@@ -14,13 +14,6 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// HideFlags hides flags that are kept for programs written against an earlier release.
-func HideFlags(flags *pflag.FlagSet, names ...string) {
-	for _, name := range names {
-		flags.Lookup(name).Hidden = true
-	}
-}
-
 // Child returns the command at a path of names below c, such as "task set", or nil if there is none.
 func Child(c *cobra.Command, path string) *cobra.Command {
 	for name := range strings.SplitSeq(path, " ") {
@@ -29,35 +22,6 @@ func Child(c *cobra.Command, path string) *cobra.Command {
 			return nil
 		}
 		c = c.Commands()[i]
-	}
-	return c
-}
-
-// DetachAs removes the subcommand name from group and returns it under the name alias. Pass a freshly built group that
-// is not otherwise used.
-func DetachAs(group *cobra.Command, name, alias string) *cobra.Command {
-	c := Child(group, name)
-	group.RemoveCommand(c)
-	c.Use = alias + strings.TrimPrefix(c.Use, name)
-	c.Aliases = nil
-	return c
-}
-
-// AliasOfParent returns a subcommand that runs its parent with the named boolean flags set to true.
-func AliasOfParent(parent *cobra.Command, use string, args cobra.PositionalArgs, boolFlags ...string) *cobra.Command {
-	c := &cobra.Command{
-		Use:   use,
-		Short: "The same as gpupool " + strings.Join(append([]string{parent.Name()}, boolFlags...), " --"),
-		Args:  args,
-	}
-	c.Flags().AddFlagSet(parent.LocalNonPersistentFlags())
-	c.RunE = func(c *cobra.Command, args []string) error {
-		for _, name := range boolFlags {
-			if err := c.Flags().Set(name, "true"); err != nil {
-				return err
-			}
-		}
-		return parent.RunE(c, args)
 	}
 	return c
 }
@@ -127,15 +91,6 @@ func GroupCmd(use, short string, commands ...*cobra.Command) *cobra.Command {
 // RemoveCmd returns a command named remove, with the aliases that all such commands have.
 func RemoveCmd(use, short string, args cobra.PositionalArgs, run func(*cobra.Command, []string) error) *cobra.Command {
 	return &cobra.Command{Use: strings.TrimSpace("remove " + use), Aliases: []string{"rm", "delete"}, Short: short, Args: args, RunE: run}
-}
-
-// Hidden hides commands from help and completion, and returns them. It is for command names of earlier releases, which
-// keep working with their old output (see TestSurface).
-func Hidden(aliases ...*cobra.Command) []*cobra.Command {
-	for _, c := range aliases {
-		c.Hidden = true
-	}
-	return aliases
 }
 
 // Query returns a RunE function that fetches one value from the server and prints it. table renders the text formats.

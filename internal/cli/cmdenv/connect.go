@@ -62,13 +62,13 @@ func (env *Env) Connect(options ...client.Option) (*client.Client, error) {
 	}
 
 	tokenSource := env.rereadToken(token) // nil unless the token comes from a regular file
-	if token == "" && env.FindTLS(server).Cert == "" {
+	if token == "" && FindTLS(server).Cert == "" {
 		if tokenSource, err = env.useLogin(&server); err != nil {
 			return nil, err
 		}
 	}
 
-	config, err := env.FindTLS(server).Config()
+	config, err := FindTLS(server).Config()
 	if err != nil {
 		return nil, Usage(err)
 	}
@@ -151,14 +151,9 @@ func (env *Env) FindServer() (datadir.Server, error) {
 	return userServer, nil // Return it even if it is down: it may be restarting.
 }
 
-// FindTLS returns the CA and the client certificate from the flags, the environment or the server's record.
-func (env *Env) FindTLS(server datadir.Server) client.TLS {
-	given := env.Flags.TLS
-	t := client.TLS{
-		CA:   cmp.Or(given.CA, os.Getenv("GPUPOOL_CA")),
-		Cert: cmp.Or(given.Cert, os.Getenv("GPUPOOL_CERT")),
-		Key:  cmp.Or(given.Key, os.Getenv("GPUPOOL_KEY")),
-	}
+// FindTLS returns the CA and the client certificate from the environment or the server's record.
+func FindTLS(server datadir.Server) client.TLS {
+	t := client.TLS{CA: os.Getenv("GPUPOOL_CA"), Cert: os.Getenv("GPUPOOL_CERT"), Key: os.Getenv("GPUPOOL_KEY")}
 	if t.CA == "" {
 		t.CA, t.Name = server.CA, server.Name
 	}

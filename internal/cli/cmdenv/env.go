@@ -35,7 +35,6 @@ type GlobalFlags struct {
 	Token     string
 	TokenFile string
 	Data      string
-	TLS       client.TLS
 }
 
 // ExitError carries an exit code.

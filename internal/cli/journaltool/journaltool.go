@@ -35,14 +35,10 @@ func Run(ctx context.Context, o admin.JournalOptions) (r admin.JournalReport, er
 	case admin.JournalRestore:
 		return restoreBackup(ctx, o, r)
 	}
-	writes := o.Operation == admin.JournalImport || o.Operation == admin.JournalCompact
-	if o.Operation == admin.JournalCompact && !redis.IsURL(o.Address) &&
-		(!storage.Exists(o.Address) || portable.IsExport(o.Address)) { // The file is missing, or is only an export.
-		return r, fmt.Errorf("%s cannot be compacted: expected a data directory, its journal.db, or the address of a shared journal", r.Journal)
-	}
+	writes := o.Operation == admin.JournalImport
 
 	// An import into a new journal file writes a temporary file, which gets its final name only on success.
-	if o.Operation == admin.JournalImport && !redis.IsURL(o.Address) && !storage.Exists(o.Address) {
+	if writes && !redis.IsURL(o.Address) && !storage.Exists(o.Address) {
 		target := o.Address
 		o.Address, err = createImportFile(target)
 		defer func() {
@@ -88,29 +84,19 @@ func journalAction(ctx context.Context, o admin.JournalOptions, r admin.JournalR
 		defer from.Close()
 		r.LastSeq, err = portable.Import(ctx, from, j, func(uint64) { o.Progress(1) })
 		return r, err
-	case admin.JournalVerify, admin.JournalCompact:
+	case admin.JournalVerify:
 		var x inspect.Summary
-		if o.Operation == admin.JournalCompact {
-			x, err = inspect.Compact(ctx, server.EngineConfig(o.Config), j, o.Progress)
-		} else {
-			err = retryRead(func() error {
-				x, err = inspect.Verify(ctx, server.EngineConfig(o.Config), j, o.Progress)
-				return err
-			})
-		}
+		err = retryRead(func() error {
+			x, err = inspect.Verify(ctx, server.EngineConfig(o.Config), j, o.Progress)
+			return err
+		})
 		r.Snapshot = x.Snapshot
 		r.Records = x.Records
 		r.LastSeq = x.LastSeq
 		r.Tasks = x.Tasks
 		return r, err
 	case admin.JournalInspect:
-		return r, inspect.Select(ctx, server.EngineConfig(o.Config), j, inspect.Filter{
-			Task:   o.Task,
-			From:   o.From,
-			To:     o.To,
-			Tail:   o.Tail,
-			Follow: o.Follow,
-		}, o.Show)
+		return r, inspect.Select(ctx, server.EngineConfig(o.Config), j, o.Task, o.Show)
 	case admin.JournalAdopt: // Assign a journal in Redis to this site (host or cluster), and report the previous one.
 		shared, ok := j.(*redis.Journal)
 		if !ok {
@@ -180,7 +166,7 @@ func acquireLeadership(ctx context.Context, j *redis.Journal) error {
 		return err
 	}
 	if s.Leader != "" {
-		return fmt.Errorf("the leader at %s is writing this journal (and compacts it automatically): stop all servers first", s.Leader)
+		return fmt.Errorf("the leader at %s is writing this journal: stop all servers first", s.Leader)
 	}
 	leadCtx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()

@@ -1,7 +1,6 @@
 package lab
 
 import (
-	"math"
 	"strings"
 	"time"
 
@@ -18,7 +17,6 @@ type assessFlags struct {
 	assess.Access
 	csv              string
 	since            string
-	days             float64
 	until            string
 	idleBelowPercent float64
 	html             string
@@ -79,18 +77,8 @@ docs/savings.md defines every figure and says what is not modelled.`,
 	f.Float64Var(&s.Price, "price", 0, "price per GPU hour; 0 omits costs")
 	f.StringVar(&s.Currency, "currency", s.Currency, "currency label for --price")
 	f.StringVar(&s.html, "report", "", "write an HTML report to this file")
-	s.registerLegacy(c)
 	cmdenv.NormalizeFlags(c)
 	return c
-}
-
-// registerLegacy adds the hidden flags of the first release.
-func (a *assessFlags) registerLegacy(c *cobra.Command) {
-	f := c.Flags()
-	f.Float64Var(&a.days, "days", 7, "the same as --since, in days")
-	f.StringVar(&a.until, "end", "", "the same as --until")
-	f.StringVar(&a.html, "html", "", "the same as --report")
-	cmdenv.HideFlags(f, "days", "end", "html")
 }
 
 // maxDays is the longest period that can be assessed.
@@ -106,14 +94,10 @@ func (a *assessFlags) check(c *cobra.Command) error {
 		return cmdenv.Usagef("give either --prometheus or --csv, not both")
 	case a.csv != "" && (a.TokenFile != "" || a.BasicFile != "" || a.CAFile != "" || len(a.Headers) > 0):
 		return cmdenv.Usagef("--header, --token-file, --basic-auth-file and --ca-file apply to --prometheus, not to --csv")
-	case !(a.days > 0 && a.days <= maxDays): // This form also rejects NaN.
-		return cmdenv.Usagef("%g days is out of range: expected more than 0 and at most %d", a.days, maxDays)
-	case c.Flags().Changed("days") && c.Flags().Changed("since"):
-		return cmdenv.Usagef("give either --since or --days, not both")
 	}
 	a.IdleBelow = a.idleBelowPercent / 100
 	// Set the end of the period. It defaults to now, rounded down to a whole step.
-	if a.csv == "" || c.Flags().Changed("until") || c.Flags().Changed("end") {
+	if a.csv == "" || c.Flags().Changed("until") {
 		a.To = time.Now().Truncate(max(a.Step, time.Second))
 	}
 	if a.until != "" {
@@ -127,14 +111,6 @@ func (a *assessFlags) check(c *cobra.Command) error {
 		a.Step = 0 // The interval is inferred from the file.
 	} else if err := a.Options.Check(); err != nil {
 		return cmdenv.Usage(err)
-	}
-	// Set the start of the period, from the legacy --days or from --since.
-	if c.Flags().Changed("days") {
-		if a.To.IsZero() {
-			return cmdenv.Usagef("--days of a CSV file are counted from its end: give --end too")
-		}
-		a.From = a.To.Add(-time.Duration(math.Round(a.days*86400)) * time.Second)
-		return nil
 	}
 	if a.csv == "" || c.Flags().Changed("since") {
 		return a.parseSince()

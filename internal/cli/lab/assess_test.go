@@ -80,19 +80,17 @@ func TestAssessUsage(t *testing.T) {
 	}
 }
 
-// The flags of the first release select the same time window as their successors.
-func TestAssessLegacyFlags(t *testing.T) {
+func TestAssessPeriodAndReport(t *testing.T) {
 	path := readings(t)
 	page := filepath.Join(t.TempDir(), "page.html")
-	got, errs, code := assessed(t, "--csv", path, "-o", "json", "--days", "0.0625", "--end", "2026-11-23T01:45:00Z", "--html", page)
+	got, errs, code := assessed(t, "--csv", path, "-o", "json", "--since", "90m", "--until", "2026-11-23T01:45:00Z", "--report", page)
 	if code != 0 {
 		t.Fatal(errs)
 	}
-	want, _, _ := assessed(t, "--csv", path, "-o", "json", "--since", "90m", "--until", "2026-11-23T01:45:00Z")
-	if got != want || !strings.Contains(got, "2026-11-23T00:15:00Z") {
-		t.Errorf("got\n%s\nwant\n%s", got, want)
+	if !strings.Contains(got, "2026-11-23T00:15:00Z") {
+		t.Errorf("the period does not begin at 00:15:\n%s", got)
 	}
 	if _, err := os.Stat(page); err != nil {
-		t.Errorf("--html wrote no page: %v", err)
+		t.Errorf("--report wrote no page: %v", err)
 	}
 }

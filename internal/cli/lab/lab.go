@@ -24,10 +24,7 @@ type app struct{ *cmdenv.Env }
 // Commands returns the commands that measure and simulate.
 func Commands(env *cmdenv.Env) []*cobra.Command {
 	a := &app{env}
-	bench := a.benchCmd()
-	bench.AddCommand(a.benchSimulateCmd())
-	// The subcommands of lab also work at the top level, where they are hidden.
-	return append(cmdenv.Hidden(a.simulateCmd(), a.planCmd(), a.stormCmd(), bench), a.labCmd(), a.assessCmd(), a.loadtestCmd())
+	return []*cobra.Command{a.labCmd(), a.assessCmd(), a.loadtestCmd()}
 }
 
 // result is the outcome of a simulation, a benchmark or an assessment.

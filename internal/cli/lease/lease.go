@@ -25,18 +25,7 @@ import (
 type app struct{ *cmdenv.Env }
 
 // Commands returns gpupool lease.
-func Commands(env *cmdenv.Env) []*cobra.Command {
-	a := &app{env}
-	lease := a.leaseCmd()
-	// "lease exec" and "lease list" are hidden names from earlier releases.
-	// exec is a copy of "lease run", made by building the command tree again and renaming its run subcommand.
-	exec := cmdenv.DetachAs(a.leaseCmd(), "run", "exec")
-	exec.Flags().SetInterspersed(true)
-	list := cmdenv.AliasOfParent(lease, "list", cobra.NoArgs)
-	list.Aliases = []string{"ls"}
-	lease.AddCommand(cmdenv.Hidden(list, exec)...)
-	return []*cobra.Command{lease}
-}
+func Commands(env *cmdenv.Env) []*cobra.Command { return []*cobra.Command{(&app{env}).leaseCmd()} }
 
 func (a *app) leaseCmd() *cobra.Command {
 	c := &cobra.Command{
@@ -248,7 +237,7 @@ Inside gpupool run or gpupool lease run, LEASE defaults to the program's own.`,
 				return fmt.Errorf("lease %d: %s", id, result.Reason.Message)
 			case result.Expires == nil: // The ID is that of an ordinary task, which has no expiry.
 				return a.PrintResult(result, "task %d can keep running", id)
-			case a.Structured(): // Print the whole lease, for compatibility with the first release.
+			case a.Structured(): // A script gets the whole lease, as from lease acquire.
 				lease, err := api.Lease(ctx, id)
 				if err != nil {
 					return err

@@ -22,9 +22,7 @@ type app struct{ *cmdenv.Env }
 // Commands returns the commands about GPUs, hosts and pools.
 func Commands(env *cmdenv.Env) []*cobra.Command {
 	a := &app{env}
-	pools := a.poolsCmd()
-	pools.AddCommand(cmdenv.Hidden(a.setModeAlias(), a.shadowAlias(), a.lendingAlias())...)
-	return []*cobra.Command{a.gpusCmd(), a.hostsCmd(), pools, a.bookCmd(), a.rolloutCmd()}
+	return []*cobra.Command{a.gpusCmd(), a.hostsCmd(), a.poolsCmd(), a.bookCmd(), a.rolloutCmd()}
 }
 
 func (a *app) gpusCmd() *cobra.Command {

@@ -1,4 +1,4 @@
-// Package report implements gpupool report. It prints the savings of pooling as a table, CSV or HTML.
+// Package report implements gpupool report. It prints the savings of pooling as a table, JSON or CSV.
 package report
 
 import (
@@ -29,12 +29,9 @@ func Commands(env *cmdenv.Env) []*cobra.Command { return []*cobra.Command{(&app{
 
 type reportFlags struct {
 	client.ReportQuery
-	since         string
-	price         float64
-	currency      string
-	days          int // --days, the earlier form of --since
-	migrationCost float64
-	file          string
+	since    string
+	price    float64
+	currency string
 }
 
 // savings is the server's report with its monetary value.
@@ -45,13 +42,11 @@ type savings struct {
 
 // moneySaved is the value of the extra GPU hours that static allocation would have needed.
 type moneySaved struct {
-	Price         float64  `json:"price_per_gpu_hour"`
-	Currency      string   `json:"currency"`
-	Money         float64  `json:"money"`
-	EmptyGPUs     *float64 `json:"money_empty_gpu"` // counting only completely empty GPUs; nil if unknown
-	PerMonth      float64  `json:"money_per_month"`
-	Migration     float64  `json:"migration_cost,omitempty"`
-	PaybackMonths *float64 `json:"months_until_paid_back,omitempty"` // nil without a cost or without savings
+	Price     float64  `json:"price_per_gpu_hour"`
+	Currency  string   `json:"currency"`
+	Money     float64  `json:"money"`
+	EmptyGPUs *float64 `json:"money_empty_gpu"` // counting only completely empty GPUs; nil if unknown
+	PerMonth  float64  `json:"money_per_month"`
 }
 
 var groupings = []string{"pool", "tenant", "day", "kind"}
@@ -74,8 +69,8 @@ what is not counted. The web UI plots them under Usage.`,
   gpupool report --since 7d --by tenant
   gpupool report --by kind -o csv
   gpupool report --since 2026-11-01 --until 2026-11-30 --price 2.50`,
-		PersistentPreRunE: func(c *cobra.Command, _ []string) error { // overrides the root command's check, which rejects csv and html
-			if err := r.readExportFlags(a, c.Flags()); err != nil {
+		PersistentPreRunE: func(*cobra.Command, []string) error { // overrides the root command's check, which rejects csv
+			if err := a.CheckOutput("csv"); err != nil {
 				return err
 			}
 			return r.check()
@@ -88,11 +83,10 @@ what is not counted. The web UI plots them under Usage.`,
 				return err
 			}
 			s := &savings{Report: response, Saved: r.priceSavings(response.Total)}
-			write := func(w io.Writer) error { return a.writeSavings(ctx, w, api, s) }
-			if r.file != "" {
-				return a.WriteReport(r.file, write)
+			if a.Flags.Output == "csv" {
+				return savingsCSV(a.Out, s)
 			}
-			return write(a.Out)
+			return a.Print(s, func(w io.Writer, wide bool) { savingsTable(w, s, wide) })
 		}),
 	}
 	f := c.Flags()
@@ -101,7 +95,6 @@ what is not counted. The web UI plots them under Usage.`,
 	f.StringVar(&r.By, "by", "pool", "group rows by pool, tenant, day, or kind (of GPU, for each tenant)")
 	f.Float64Var(&r.price, "price", 0, "price per GPU hour; 0 omits costs")
 	f.StringVar(&r.currency, "currency", "USD", "currency label for --price")
-	r.registerExportFlags(f)
 	cmdenv.CompleteFlagValues(c, "by", groupings...)
 	return c
 }
@@ -137,15 +130,12 @@ func (r *reportFlags) priceSavings(x apitype.ReportRow) *moneySaved {
 	if r.price == 0 {
 		return nil
 	}
-	m := &moneySaved{Price: r.price, Currency: r.currency, Money: (x.StaticHours - x.HeldHours) * r.price, Migration: r.migrationCost}
+	m := &moneySaved{Price: r.price, Currency: r.currency, Money: (x.StaticHours - x.HeldHours) * r.price}
 	if x.InUseMean != nil {
 		m.EmptyGPUs = new((x.StaticHours - *x.InUseMean*x.Hours) * r.price)
 	}
 	if x.Hours > 0 {
 		m.PerMonth = m.Money / x.Hours * monthHours
-	}
-	if r.migrationCost > 0 && m.PerMonth > 0 {
-		m.PaybackMonths = new(r.migrationCost / m.PerMonth)
 	}
 	return m
 }
@@ -307,14 +297,6 @@ func (s *savings) summaryLines() []string {
 	}
 	if m := s.Saved; m != nil {
 		out = append(out, fmt.Sprintf("At %.2f %s per GPU hour, %.2f %s were saved.", m.Price, m.Currency, m.Money, m.Currency))
-		switch {
-		case m.PaybackMonths != nil:
-			out = append(out, fmt.Sprintf("The migration cost of %.2f %s is paid back in %.1f months at that rate.",
-				m.Migration, m.Currency, *m.PaybackMonths))
-		case m.Migration > 0:
-			out = append(out, fmt.Sprintf("The migration cost of %.2f %s is not paid back at that rate: nothing was saved.",
-				m.Migration, m.Currency))
-		}
 	}
 	return out
 }

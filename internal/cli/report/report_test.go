@@ -42,11 +42,6 @@ func reportServer(t *testing.T, empty bool) (url string, asked *[]string) {
 			b := apitype.ReportRow{Pool: "rest", Hours: 240, StaticHours: 360, StaticUnknown: 360, HeldHours: 360, HeldUnknown: 360, StaticPeak: 3, StaticMean: 1.5, InUsePeak: &restPeak, InUseMean: &restMean}
 			x.Rows = append(x.Rows, a, b)
 			x.Total = apitype.ReportRow{Hours: 240, StaticHours: 1800, StaticIdle: 700, StaticUnknown: 400, HeldHours: 840, HeldIdle: 44, HeldUnknown: 400, StaticPeak: 13, StaticMean: 7.5, InUsePeak: &peak, InUseMean: &mean, Placed: 10, WaitedS: 25}
-			if x.By == "day" {
-				a.Pool, a.Day = "", "2026-11-01"
-				b.Pool, b.Day = "", "2026-11-02"
-				x.Rows = []apitype.ReportRow{a, b}
-			}
 		}
 		_ = json.NewEncoder(w).Encode(x)
 	}))
@@ -67,8 +62,8 @@ func TestReport(t *testing.T) {
 	for name, args := range map[string][]string{
 		"report.txt":       {"--since", "2026-11-01", "--until", "2026-11-10", "--price", "2.5"},
 		"report-wide.txt":  {"-o", "wide"},
-		"report-money.txt": {"-o", "json", "--price", "2.5", "--currency", "EUR", "--migration-cost", "50000"},
-		"report.csv":       {"-o", "csv", "--price", "2", "--currency", "EUR", "--days", "10"},
+		"report-money.txt": {"-o", "json", "--price", "2.5", "--currency", "EUR"},
+		"report.csv":       {"-o", "csv", "--price", "2", "--currency", "EUR", "--since", "10d"},
 	} {
 		got, code := report(t, url, args...)
 		if code != 0 {
@@ -81,19 +76,6 @@ func TestReport(t *testing.T) {
 	}
 	if !strings.Contains(strings.Join(*asked, " "), "/v1/report?by=pool&from=2026-11-01&to=2026-11-10") {
 		t.Errorf("requested %q", *asked)
-	}
-}
-
-func TestReportToFile(t *testing.T) {
-	url, asked := reportServer(t, false)
-	file := filepath.Join(t.TempDir(), "report.html")
-	got, code := report(t, url, "--from", "2026-11-01", "--to", "2026-11-10", "--price", "2.5", "--migration-cost", "50000", "--file", file)
-	page, err := os.ReadFile(file)
-	if code != 0 || err != nil || strings.Count(string(page), "<svg") != 3 || !strings.Contains(string(page), "is paid back in 6.8 months") {
-		t.Errorf("exit code %d, %s, %v:\n%.2000s", code, got, err, page)
-	}
-	if want := "/v1/report?by=pool&from=2026-11-01&to=2026-11-10"; (*asked)[0] != want {
-		t.Errorf("requested %q, want %q", *asked, want)
 	}
 }
 
@@ -137,10 +119,6 @@ func TestReportFlags(t *testing.T) {
 		{[]string{"--since", "x d"}, "expected 1d to 3650d"},
 		{[]string{"--price", "-1"}, "0 or more"},
 		{[]string{"--price", "NaN"}, "0 or more"},
-		{[]string{"--days", "0"}, "expected 1d to 3650d"},
-		{[]string{"--days", "3", "--from", "2026-11-01"}, "not both"},
-		{[]string{"--days", "3", "--since", "2d"}, "only one of"},
-		{[]string{"--migration-cost", "5"}, "give --price"},
 		{[]string{"extra"}, "see gpupool report --help"},
 	} {
 		if got, code := report(t, url, x.args...); code == 0 || !strings.Contains(got, x.say) {

@@ -108,7 +108,7 @@ func (i Installer) Install(ctx context.Context, u Unit, defaultConfig string) er
 		return err
 	}
 
-	previousState := i.state(ctx, "is-active")
+	previousState := i.activeState(ctx)
 	changed = changed || auxiliaryChanged || i.needsReload(ctx)
 	if changed {
 		if err := i.systemctl(ctx, "daemon-reload"); err != nil {
@@ -213,12 +213,12 @@ func (i Installer) systemctl(ctx context.Context, args ...string) error {
 	return err
 }
 
-// state runs a query such as is-active, and returns "unknown" if systemd does not answer.
-func (i Installer) state(ctx context.Context, query string) string {
+// activeState returns what systemctl is-active prints, or "unknown" if systemd does not answer.
+func (i Installer) activeState(ctx context.Context) string {
 	if i.Systemctl == nil || !i.Booted() {
 		return "unknown"
 	}
-	output, _ := i.Systemctl(ctx, query, Name) // systemctl exits non-zero for most states, but still prints them.
+	output, _ := i.Systemctl(ctx, "is-active", Name) // systemctl exits non-zero for most states, but still prints them.
 	word, _, _ := strings.Cut(output, "\n")
 	return cmp.Or(word, "unknown")
 }

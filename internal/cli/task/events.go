@@ -10,11 +10,8 @@ import (
 )
 
 func (a *app) eventsCmd() *cobra.Command {
-	var q client.EventQuery
 	var follow bool
-	var task string
-	var c *cobra.Command
-	c = &cobra.Command{
+	c := &cobra.Command{
 		Use:   "events [TASK]",
 		Short: "Show recent events, or follow new ones",
 		Args:  cobra.MaximumNArgs(1),
@@ -22,13 +19,9 @@ func (a *app) eventsCmd() *cobra.Command {
   gpupool events | tail
   gpupool events -f        also stream new events`,
 		RunE: a.WithClient(func(ctx context.Context, api *client.Client, args []string) error {
+			q := client.EventQuery{All: true, Past: !follow}
 			if len(args) > 0 {
-				task = args[0]
-			} else if task == "0" { // As a flag, it means all tasks.
-				task = ""
-			}
-			if len(args) > 0 || task != "" {
-				r, err := cmdenv.ParseShownRef(task)
+				r, err := cmdenv.ParseShownRef(args[0])
 				if err == nil {
 					q.Task, err = a.ResolveOne(ctx, api, r)
 				}
@@ -36,9 +29,6 @@ func (a *app) eventsCmd() *cobra.Command {
 					return err
 				}
 			}
-			// For compatibility, --after and --task imply following, from that event or from now.
-			q.All = !c.Flags().Changed("after") && !c.Flags().Changed("task") // Start with the oldest retained event.
-			q.Past = q.All && !follow                                         // Stop after the existing events.
 			for ev, err := range api.Events(ctx, q) {
 				if err != nil {
 					return err
@@ -51,9 +41,5 @@ func (a *app) eventsCmd() *cobra.Command {
 		}),
 	}
 	c.Flags().BoolVarP(&follow, "follow", "f", false, "stream new events until interrupted")
-	c.Flags().BoolP("all", "a", true, "no effect: this is the default")
-	c.Flags().StringVar(&task, "task", "", "follow the events of this task")
-	c.Flags().Uint64Var(&q.After, "after", 0, "follow the events after this sequence number")
-	cmdenv.HideFlags(c.Flags(), "all", "task", "after")
 	return c
 }

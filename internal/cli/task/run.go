@@ -21,13 +21,12 @@ import (
 
 // specFlags holds the flags of gpupool run, which are also the keys of a job file.
 type specFlags struct {
-	file               string
-	fromFile           []*input.Node // scalar values taken from the job file, for error positions
-	idempotencyKey     string
-	upload             string
-	retry              time.Duration
-	spec               apitype.TaskSpec
-	legacySubmitOutput bool // use the output format of the legacy submit command
+	file           string
+	fromFile       []*input.Node // scalar values taken from the job file, for error positions
+	idempotencyKey string
+	upload         string
+	retry          time.Duration
+	spec           apitype.TaskSpec
 
 	after, afterAny         []string
 	afterFailure, afterEach []string
@@ -234,7 +233,8 @@ func parseDeadline(text string, now time.Time) (string, error) {
 	return at.UTC().Format(time.RFC3339), nil
 }
 
-func (a *app) runCmd(s *specFlags) *cobra.Command {
+func (a *app) runCmd() *cobra.Command {
+	s := &specFlags{}
 	var detach bool
 	var streams StreamFlags
 	c := &cobra.Command{

@@ -71,7 +71,7 @@ func (a *app) runDetached(ctx context.Context, api *client.Client, spec apitype.
 	}
 	a.warnMissingProgram(api, spec)
 	return a.Print(t, func(w io.Writer, _ bool) {
-		if !cmdenv.IsTerminal(w) && !s.legacySubmitOutput { // for scripts, print only the ID to standard output
+		if !cmdenv.IsTerminal(w) { // for scripts, print only the ID to standard output
 			fmt.Fprintln(w, t.ID)
 			w = a.Err
 		}
@@ -84,7 +84,7 @@ func (a *app) runDetached(ctx context.Context, api *client.Client, spec apitype.
 			return
 		}
 		a.PrintErrf("%s\n", format.Reason(t.Reason))
-		if t.WaitsUntil != nil && !s.legacySubmitOutput {
+		if t.WaitsUntil != nil {
 			a.PrintErrf("it expires at %s if it is still queued behind other tenants; --ttl none disables that\n",
 				format.Clock(*t.WaitsUntil, time.Now()))
 		}

@@ -24,10 +24,10 @@ type app struct{ *cmdenv.Env }
 // Commands returns the commands about tasks.
 func Commands(env *cmdenv.Env) []*cobra.Command {
 	a := &app{env}
-	return append([]*cobra.Command{
-		a.runCmd(&specFlags{}), a.psCmd(), a.queueCmd(), a.showCmd(), a.logsCmd(), a.attachCmd(), a.execCmd(), a.forwardCmd(),
+	return []*cobra.Command{
+		a.runCmd(), a.psCmd(), a.queueCmd(), a.showCmd(), a.logsCmd(), a.attachCmd(), a.execCmd(), a.forwardCmd(),
 		a.waitCmd(), a.cancelCmd(), a.eventsCmd(), a.taskCmd(), a.slurmCmd(),
-	}, cmdenv.Hidden(append(a.taskActionAliases(), a.submitAlias(), a.getAlias(), a.resizeCmd())...)...)
+	}
 }
 
 // forEachTask applies do to each named task, continuing after errors. describe formats a result; with -o json or

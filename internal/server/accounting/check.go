@@ -8,7 +8,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// Check verifies the ledger's invariants, for tests and gpupool journal verify. Current allocations and loans must
+// Check verifies the ledger's invariants, for tests and gpupool journal. Current allocations and loans must
 // match a recount from the engine. A pool's days must be the sum of its tenants' days, and consistent with their
 // peaks. Usage must not exceed the static baseline unless a task has grown beyond its request.
 //

@@ -1,5 +1,4 @@
-// Package inspect verifies, compacts and lists a journal outside the server. Each operation reads the whole
-// journal.
+// Package inspect verifies and lists a journal outside the server. Each operation reads the whole journal.
 package inspect
 
 import (
@@ -21,31 +20,15 @@ type Summary struct {
 
 // Verify replays a journal and checks the invariants. It calls progress(1) for each record.
 func Verify(ctx context.Context, cfg engine.Config, j journal.Journal, progress func(int)) (summary Summary, err error) {
-	_, err = verify(ctx, cfg, countingJournal{j, &summary, progress}, "the journal is readable, but")
-	return summary, err
-}
-
-// Compact verifies a journal and replaces its records with one snapshot. It returns the summary from before the
-// compaction.
-func Compact(ctx context.Context, cfg engine.Config, j journal.Journal, progress func(int)) (summary Summary, err error) {
-	w, err := verify(ctx, cfg, countingJournal{j, &summary, progress}, "the journal was not changed, because")
+	w, err := loop.Recover(ctx, cfg, countingJournal{j, &summary, progress}, 0 /* snapshotEvery */)
 	if err != nil {
 		return summary, err
 	}
-	return summary, w.Snapshot(ctx)
-}
-
-// verify replays a journal and checks the invariants. The message for a violation begins with errPrefix.
-func verify(ctx context.Context, cfg engine.Config, j countingJournal, errPrefix string) (*loop.Writer, error) {
-	w, err := loop.Recover(ctx, cfg, j, 0 /* snapshotEvery */)
-	if err != nil {
-		return nil, err
-	}
 	if err := w.Check(); err != nil {
-		return nil, fmt.Errorf("%s its state violates an invariant: %w", errPrefix, err)
+		return summary, fmt.Errorf("the journal is readable, but its state violates an invariant: %w", err)
 	}
-	j.summary.Tasks = len(w.Engine.Tasks())
-	return w, nil
+	summary.Tasks = len(w.Engine.Tasks())
+	return summary, nil
 }
 
 // countingJournal wraps a journal and counts the records that are loaded.

@@ -2,7 +2,6 @@ package inspect
 
 import (
 	"encoding/json"
-	"slices"
 	"strings"
 	"testing"
 
@@ -35,7 +34,7 @@ func TestFacts(t *testing.T) {
 	}
 	var all []apitype.Event
 	show := func(ev apitype.Event) error { all = append(all, ev); return nil }
-	if err := Select(t.Context(), cfg, j, Filter{}, show); err != nil {
+	if err := Select(t.Context(), cfg, j, 0, show); err != nil {
 		t.Fatal(err)
 	}
 	text, err := json.Marshal(all)
@@ -47,35 +46,7 @@ func TestFacts(t *testing.T) {
 		t.Errorf("it holds %+v, %v, want %+v", holds, err, want)
 	}
 	all = nil
-	if err := Select(t.Context(), cfg, j, Filter{Task: 1}, show); err != nil || len(all) != 1 || all[0].Tenant != "ann" {
+	if err := Select(t.Context(), cfg, j, 1, show); err != nil || len(all) != 1 || all[0].Tenant != "ann" {
 		t.Errorf("the facts of task 1: %+v, %v", all, err)
-	}
-}
-
-func TestFilterAndCompact(t *testing.T) {
-	j := memory.New()
-	w, err := loop.Recover(t.Context(), engine.Config{}, j, 0)
-	if err != nil {
-		t.Fatal(err)
-	}
-	for _, name := range []string{"a", "b", "c", "d"} {
-		if _, err := w.Apply(t.Context(), 1, engine.SetTenant{Tenant: work.Tenant{Name: name}}); err != nil {
-			t.Fatal(err)
-		}
-	}
-	for filter, want := range map[Filter][]uint64{{From: 2, To: 3}: {2, 3}, {Tail: 2}: {3, 4}, {To: 2, Tail: 1}: {2}, {Follow: true}: nil} {
-		var got []uint64
-		err := Select(t.Context(), engine.Config{}, j, filter, func(ev apitype.Event) error {
-			got = append(got, ev.Seq)
-			return nil
-		})
-		if !slices.Equal(got, want) || (err != nil) != filter.Follow { // Only a shared journal can be followed.
-			t.Errorf("%+v selects %v, %v; want %v", filter, got, err, want)
-		}
-	}
-	for _, want := range []Summary{{Records: 4, LastSeq: 4}, {Snapshot: 4, LastSeq: 4}} {
-		if got, err := Compact(t.Context(), engine.Config{}, j, func(int) {}); err != nil || got != want {
-			t.Errorf("Compact found %+v, %v; want %+v", got, err, want)
-		}
 	}
 }

@@ -36,7 +36,7 @@ func TestAdminTokenStaysHere(t *testing.T) {
 	url := s.WaitURL(ctx)
 	s.MustRun("ps")
 	s.RunEnv([]string{"GPUPOOL_SERVER=" + url + "/"}, "ps").OK(t)
-	for _, args := range [][]string{{"ps"}, {"top", "--once"}, {"doctor"}, {"lease", "exec", "--", "true"}} {
+	for _, args := range [][]string{{"ps"}, {"top", "--once"}, {"doctor"}, {"lease", "run", "--", "true"}} {
 		out := s.Run(append([]string{"--server", other.URL}, args...)...)
 		if out.Code == 0 || got.Load() != "" {
 			t.Errorf("%s sends %q to another server: %s", args, got.Swap(""), out)

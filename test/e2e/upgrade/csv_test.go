@@ -33,12 +33,10 @@ func behaviourOfCSVs(t *testing.T, exe string) behaviour {
 	in.serve(exe)
 	record := func(state string) {
 		for _, command := range []string{
-			"audit --csv", "report", "report --by tenant", "report --by day", "report --price 2", "models requests",
+			"report", "report --by tenant", "report --by day", "report --price 2", "models requests",
 			"models usage", "models usage --by tenant", "models usage --by key,model", "models usage --since 1d",
 		} {
-			if !strings.HasSuffix(command, "csv") {
-				command += " -o csv"
-			}
+			command += " -o csv"
 			out := orFatal(in.command(strings.Fields(command)...))(t)
 			b[fmt.Sprintf("csv: gpupool %s, %s", command, state)], _, _ = strings.Cut(out, "\n")
 		}

@@ -69,7 +69,7 @@ func TestEveryCommandSpeaksJSON(t *testing.T) {
 		name := strings.TrimPrefix(c.CommandPath(), "gpupool ")
 		left[name] = c.HasParent() && !slices.Contains(groups, name)
 		for _, sub := range c.Commands() {
-			if !sub.Hidden && name != "completion" { // TestSurface holds the JSON of the hidden aliases.
+			if !sub.Hidden && name != "completion" {
 				look(sub)
 			}
 		}

@@ -178,7 +178,7 @@ func TestNewerDataIsRefused(t *testing.T) {
 	}
 	in := &installation{Server: &harness.Server{Data: dir}, exe: harness.Binary(t)}
 	want := fmt.Sprintf("has data format %d, and this gpupool reads formats up to %d", engine.Format+1, engine.Format)
-	for _, args := range []string{"serve --fake 1xH100-80GB --listen 127.0.0.1:0", "journal compact", "journal"} {
+	for _, args := range []string{"serve --fake 1xH100-80GB --listen 127.0.0.1:0", "journal"} {
 		if _, err := in.command(strings.Fields(args)...); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("got %v, want %q", err, want)
 		}
