@@ -13,7 +13,7 @@ func (c Config) NeedsRestart(next Config) (keys []string) {
 		return nil
 	})
 	_ = walk(&next, "", func(path string, f reflect.StructField, v reflect.Value) error {
-		isValue := f.Type.Kind() != reflect.Struct && !isRemoved(f)
+		isValue := f.Type.Kind() != reflect.Struct
 		isLive := slices.Contains([]string{"tenants", "models"}, path)
 		bothEmpty := (v.Kind() == reflect.Slice || v.Kind() == reflect.Map) && v.Len()+old[path].Len() == 0
 		if isValue && !isLive && !bothEmpty && !reflect.DeepEqual(old[path].Interface(), v.Interface()) {

@@ -16,7 +16,6 @@ import (
 //   - doc describes the key, default gives its default, and enum lists its allowed values.
 //   - example is a value to show, commented out, for a list or a map.
 //   - none marks a duration that also accepts the word "none".
-//   - removed marks a key of an earlier release, which is accepted and ignored.
 
 // walk visits the fields of the struct that section points to, in pre-order. It does not descend into lists.
 func walk(section any, prefix string, visit func(path string, f reflect.StructField, v reflect.Value) error) error {
@@ -67,9 +66,6 @@ func describeKeys(defaultPrefix string, choices map[string]Choice) string {
 	var b strings.Builder
 	c := Default()
 	_ = walk(&c, "", func(path string, f reflect.StructField, v reflect.Value) error {
-		if isRemoved(f) {
-			return nil
-		}
 		indent := strings.Repeat("  ", strings.Count(path, "."))
 		doc := f.Tag.Get("doc")
 		if choice, chosen := choices[path]; chosen {
@@ -211,9 +207,6 @@ func structSchema(t reflect.Type) map[string]any {
 		}
 		if _, ok := f.Tag.Lookup("none"); ok || f.Type == reflect.TypeFor[PoolTTL]() {
 			p["pattern"] = durationPattern + "|^none$"
-		}
-		if isRemoved(f) {
-			p["deprecated"] = true
 		}
 		if e := f.Tag.Get("enum"); e != "" {
 			p["enum"] = strings.Split(e, ",")

@@ -46,6 +46,6 @@ func parseValid(name string, b []byte) (Config, error) {
 		return Config{}, locate(root, err)
 	}
 	c.decodeEntries(root)
-	c.Warnings = append(c.removedKeys(), append(zeroLimits(root), c.tenantPatterns()...)...)
+	c.Warnings = append(zeroLimits(root), c.tenantPatterns()...)
 	return c, nil
 }

@@ -153,6 +153,9 @@ func TestStoredData(t *testing.T) {
 				t.Parallel()
 				dir := t.TempDir()
 				runIn(t, dir, "tar", "-xzf", filepath.Join(release, "data.tar.gz"))
+				// The changelog's upgrade step: the example of 0.1.0 sets alerts.for.
+				config := orFatal(os.ReadFile(filepath.Join(dir, "config.yaml")))(t)
+				writeRecord(t, dir, "config.yaml", regexp.MustCompile(`(?m)^  for: .*\n`).ReplaceAll(config, nil))
 				in := newInstallation(t, dir, "--config", filepath.Join(dir, "config.yaml"))
 				if source == "export" {
 					runIn(t, dir, "rm", "data/journal.db")
