@@ -180,8 +180,8 @@ func TestParking(t *testing.T) {
 	if m := x.strategy("held now").Optimistic; m.GPUs != 4 {
 		t.Errorf("held now: %+v", m)
 	}
-	if p, n := x.Parking, x.strategy("parking").Optimistic; p == nil || p.GPUs != 2 || p.Parks == 0 || p.Wakes > p.Parks || n.P99 != 2 || n.Max != 2 || n.Mean <= 0 || n.Mean > 2 {
-		t.Errorf("the figures of the first release: %+v and %+v", p, n)
+	if p, n := x.Parking, x.strategy("parking").Optimistic; p == nil || p.GPUs != 2 || p.Parks == 0 || p.Wakes > p.Parks || n.GPUs != 2 || n.Mean <= 0 || n.Mean > 2 {
+		t.Errorf("parking: %+v and %+v", p, n)
 	}
 	if m := x.strategy("parking"); m.Optimistic.GPUs != 2 || m.Optimistic.Pods != 4 || m.Conservative.GPUs != 2 {
 		t.Errorf("parking: %+v", m)

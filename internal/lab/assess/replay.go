@@ -42,7 +42,7 @@ const (
 
 // addRequiredGPUs computes the GPUs that each strategy needs for the recorded work.
 func (res *Result) addRequiredGPUs(ctx context.Context, pools []*pool, o Options) error {
-	installed := Capacity{GPUs: res.GPUs, P99: res.GPUs, Max: res.GPUs, Mean: float64(res.GPUs)}
+	installed := Capacity{GPUs: res.GPUs, Mean: float64(res.GPUs)}
 	res.Strategies = []Strategy{{Name: "installed", Description: "GPUs in the metrics", Optimistic: installed, Conservative: installed},
 		{Name: "held now", Description: "peak allocation"},
 		{Name: "parking", Description: "idle pods are suspended and their GPUs lent out"},
@@ -98,9 +98,6 @@ const eagerIdleTimeout = 10 * time.Second
 func (c *Capacity) add(x Capacity) {
 	c.GPUs += x.GPUs
 	c.Pods += x.Pods
-	// A replay yields a single figure. P99 and Max repeat it for compatibility of the JSON output.
-	c.P99 = c.GPUs
-	c.Max = c.GPUs
 	c.Mean += x.Mean
 	c.parks += x.parks
 	c.wakes += x.wakes

@@ -107,14 +107,9 @@ type Strategy struct {
 
 // Capacity is the number of GPUs that a strategy requires.
 type Capacity struct {
-	GPUs int `json:"gpus"`
-	Pods int `json:"pods"` // pods that the strategy affects
-
-	// These fields remain for consumers of the first release's JSON. A replay yields a single figure, so P99 and Max
-	// both equal GPUs. Mean is the average number of allocated GPUs.
-	P99  int     `json:"p99"`
-	Max  int     `json:"most"`
-	Mean float64 `json:"mean"`
+	GPUs int     `json:"gpus"`
+	Pods int     `json:"pods"` // pods that the strategy affects
+	Mean float64 `json:"mean"` // the average number of allocated GPUs
 
 	parks, wakes int
 	resuming     time.Duration // the total time that parked pods took to resume
