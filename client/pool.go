@@ -128,3 +128,9 @@ func (c *Client) PutTenant(ctx context.Context, name string, spec apitype.Tenant
 func (c *Client) DeleteTenant(ctx context.Context, name string) error {
 	return c.do(ctx, del(tenantPath(name)), nil)
 }
+
+// Shadow estimates how many GPUs a pool would allocate in dynamic mode, which shares GPUs and reclaims idle ones.
+// It applies to pools in static or shadow mode, which allocate only whole GPUs.
+func (c *Client) Shadow(ctx context.Context, pool string) (apitype.Shadow, error) {
+	return fetch[apitype.Shadow](ctx, c, get("/v1/pools/"+url.PathEscape(pool)+"/shadow"))
+}

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"io"
 	"iter"
+	"net/http"
 	"net/url"
 
 	"github.com/gpupool/gpupool/client/apitype"
@@ -99,4 +100,15 @@ func jsonLines[T any](ctx context.Context, c *Client, k call) iter.Seq2[T, error
 			}
 		}
 	}
+}
+
+// CreateTenantToken creates a tenant token that never expires. Prefer [Client.MakeToken], whose tokens
+// have a name and an expiry. It requires the admin role.
+func (c *Client) CreateTenantToken(ctx context.Context, tenant string) (apitype.Token, error) {
+	return fetch[apitype.Token](ctx, c, post(tenantPath(tenant)+"/tokens", nil))
+}
+
+// RevokeTenantTokens revokes all tokens of a tenant. It requires the admin role.
+func (c *Client) RevokeTenantTokens(ctx context.Context, tenant string) error {
+	return c.do(ctx, call{method: http.MethodDelete, path: tenantPath(tenant) + "/tokens", idempotent: true}, nil)
 }

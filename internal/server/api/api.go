@@ -131,8 +131,6 @@ func New(cfg Config) http.Handler {
 	authn := &authenticator{server: s, sessions: sessions{byHash: map[string]session{}}, crossOrigin: http.NewCrossOriginProtection()}
 	submit := &submitter{s}
 	models := &modelAPI{authn}
-	pools := &poolAPI{s, models}
-	tokens := &tokenAPI{authn}
 	authn.sessionRoutes()
 	authn.signInRoutes(mux)
 	(&taskAPI{submit}).routes()
@@ -143,9 +141,8 @@ func New(cfg Config) http.Handler {
 	(&auditAPI{s}).routes()
 	(&eventAPI{authn}).routes()
 	models.routes(mux)
-	pools.routes()
-	tokens.routes()
-	aliasRoutes(s, pools, tokens)
+	(&poolAPI{s, models}).routes()
+	(&tokenAPI{authn}).routes()
 	completeSchemas(s.api.OpenAPI())
 	s.serveStatic(mux, "/openapi.json", "application/openapi+json", func() ([]byte, error) { return json.Marshal(s.api.OpenAPI()) })
 	s.serveStatic(mux, "/openapi.yaml", "application/openapi+yaml", s.api.OpenAPI().YAML)

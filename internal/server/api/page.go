@@ -80,8 +80,7 @@ func pageByIndex[T any](all []T, q PageQuery) *response[apitype.Page[T]] {
 	return firstItems(items, n, func(T) string { return strconv.FormatUint(q.first()+uint64(n)-1, 10) })
 }
 
-// PreferHeader lets a client that shows tasks in a table do without their long values (RFC 7240). It is a header because
-// servers of earlier releases refuse unknown query parameters.
+// PreferHeader lets a client that shows tasks in a table do without their long values (RFC 7240).
 type PreferHeader struct {
 	Prefer string `header:"Prefer" doc:"return=minimal: shorten a task's commands to 4 KiB and its labels to 1 KiB, ending in …, and omit its volumes"`
 }

@@ -57,6 +57,12 @@ func (s *poolAPI) routes() {
 		summary: "Set a pool's mode, overriding the configuration until the mode there changes",
 	}, s.setMode)
 	register(g, op{
+		id:          "pool-shadow",
+		route:       "GET /v1/pools/{name}/shadow",
+		summary:     "Show what a pool would allocate in dynamic mode",
+		description: "The same as the field shadow of list-pools.",
+	}, s.poolShadow)
+	register(g, op{
 		id:      "get-slurm-site",
 		route:   "GET /v1/slurm",
 		summary: "Show the node types, and the aliases that Slurm's commands apply",

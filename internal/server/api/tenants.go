@@ -104,7 +104,7 @@ func (s *tenantAPI) putTenant(ctx context.Context, in *struct {
 		t.LimitModels = b.Limits.Models
 		t.LimitCPUMilli = int64(math.Ceil(b.Limits.CPUs * 1000))
 		t.LimitMemMiB = b.Limits.MemoryMiB
-	} else { // Older clients omit these limits, so keep the current ones.
+	} else { // A request without limits keeps the current ones.
 		t.LimitModels = old.LimitModels
 		t.LimitCPUMilli = old.LimitCPUMilli
 		t.LimitMemMiB = old.LimitMemMiB

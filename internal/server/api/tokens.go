@@ -49,6 +49,16 @@ func (s *tokenAPI) routes() {
 		summary:     "Revoke a token",
 		description: "Its tasks go on, but can only report on themselves until release-task adopts them. list-tasks finds them by token.",
 	}, s.revokeToken)
+
+	g = s.group("tenants")
+	register(g, op{
+		id:          "create-token",
+		route:       "POST /v1/tenants/{name}/tokens",
+		status:      201,
+		summary:     "Create a tenant token that never expires",
+		description: "Prefer make-token, whose tokens have a name and an expiry.",
+	}, s.createTenantToken)
+	register(g, op{id: "revoke-tokens", route: "DELETE /v1/tenants/{name}/tokens", summary: "Revoke all tokens of a tenant"}, s.revokeTenantTokens)
 }
 
 // TokenPath names a token.
