@@ -75,9 +75,7 @@ func (c *Client) Attach(ctx context.Context, id uint64, a Attachment) error {
 			continue
 		case errors.Is(err, ErrInputGone):
 			return err
-		case isAPIError && x.Foreground &&
-			(apiErr.Status == http.StatusUnprocessableEntity || apiErr.Status == http.StatusForbidden):
-			// Retry without Foreground: an older server does not know it (422), or the caller may not use it (403).
+		case isAPIError && x.Foreground && apiErr.Status == http.StatusForbidden: // The caller may still be allowed to watch.
 			x.Foreground = false
 			continue
 		case isAPIError && apiErr.Status >= http.StatusBadRequest && apiErr.Status < http.StatusInternalServerError &&

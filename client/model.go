@@ -112,7 +112,7 @@ func (c *Client) ModelHost(ctx context.Context, pool string) (apitype.ModelHost,
 	return fetch[apitype.ModelHost](ctx, c, get("/v1/model-host").with(url.Values{"pool": {pool}}))
 }
 
-// CheckModel returns the error that PutModel would, and changes nothing. Servers before 0.5.0 refuse it.
+// CheckModel returns the error that PutModel would, and changes nothing.
 func (c *Client) CheckModel(ctx context.Context, spec apitype.ModelSpec) error {
 	return c.do(ctx, put("/v1/models", spec).with(values("dry_run", "true")), nil)
 }

@@ -54,8 +54,8 @@ func (c *Client) JudgeGPU(ctx context.Context, gpu, verb, reason string) (apityp
 	return fetch[apitype.GPU](ctx, c, idempotentPost(gpuPath(gpu)+"/"+verb, apitype.GPUReason{Reason: reason}))
 }
 
-// UncordonGPUs uncordons GPUs in one step, so that no task starts while only some are back. Servers before 0.11.0 answer
-// with status 404 or 405. It requires the operator role.
+// UncordonGPUs uncordons GPUs in one step, so that no task starts while only some are back. It requires the operator
+// role.
 func (c *Client) UncordonGPUs(ctx context.Context, gpus []string) (apitype.Uncordoned, error) {
 	return fetch[apitype.Uncordoned](ctx, c, idempotentPost("/v1/gpus/uncordon", apitype.GPUNames{GPUs: gpus}))
 }

@@ -105,7 +105,7 @@ func (a *app) obtainToken(ctx context.Context, api *client.Client, l *login.Logi
 	}
 	if !tokenFromStdin {
 		provider, err := api.LoginProvider(ctx)
-		if err != nil && !cmdenv.IsNotFound(err) { // An older server lacks the route.
+		if err != nil {
 			return err
 		}
 		if provider.DeviceURL != "" {

@@ -8,7 +8,7 @@ import (
 
 // ByGPU splits the memory accounting of each model worker, which may hold several GPUs, into one entry per GPU. Despite
 // its name, an apitype.ModelGPU from the server describes a whole worker, and its Devices lists that worker's GPUs.
-// Entries from older servers, which have no per-GPU figures, are returned unchanged.
+// A worker without GPUs is returned unchanged.
 func ByGPU(workers []apitype.ModelGPU) (all []apitype.ModelGPU) {
 	for _, w := range workers {
 		if len(w.DeviceBookedMiB) != len(w.Devices) || len(w.Devices) == 0 {

@@ -30,8 +30,7 @@ only your own tasks, by expected start, unless you give --everyone.`,
 			q.Everyone = q.Everyone || (!a.Structured() && !c.Flags().Changed("everyone"))
 		},
 		RunE: a.WithClient(func(ctx context.Context, api *client.Client, _ []string) error {
-			// Ask for other users' tasks only over the local Unix socket (Here). A remote server hides them, and an
-			// older one rejects the option.
+			// Ask for other users' tasks only over the local Unix socket (Here). A remote server hides them.
 			q.Everyone = q.Everyone && api.Here()
 			tasks, err := client.All(api.Tasks(ctx, q))
 			if err != nil {

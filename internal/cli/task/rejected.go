@@ -8,6 +8,7 @@ import (
 
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 	"github.com/gpupool/gpupool/internal/cli/format"
 )
 
@@ -18,7 +19,11 @@ func mentionRejected(ctx context.Context, w io.Writer, api *client.Client, q cli
 	if len(q.States) > 0 && !slices.Contains(q.States, "active") && !slices.Contains(q.States, client.StateQueued) {
 		return
 	}
-	all, _ := api.RejectedPods(ctx) // An older server lacks the route.
+	all, err := api.RejectedPods(ctx)
+	if err != nil {
+		fmt.Fprintln(w, "warning: cannot list the pods that cannot be queued:", cmdenv.Message(err))
+		return
+	}
 	differs := func(filter, value string) bool { return filter != "" && filter != value }
 	all = slices.DeleteFunc(all, func(x apitype.RejectedPods) bool {
 		return differs(q.Tenant, x.Tenant) || differs(q.Pool, x.Pool) || differs(q.Name, x.Name)

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"net/http"
 	"os"
 	"strings"
 	"time"
@@ -40,12 +39,7 @@ func (a *app) submit(ctx, retryCtx context.Context, api *client.Client, spec api
 		spec.Shell = LocalShell(api)
 	}
 	t, err := cmdenv.RetrySubmission(retryCtx, a.Env, s.idempotencyKey, s.retry, func(key string) (apitype.Task, error) {
-		t, err := api.Submit(ctx, spec, key)
-		if cmdenv.APIError(err).Status == http.StatusUnprocessableEntity && spec.Scripts != nil {
-			spec.Scripts = nil // an older server rejects this field
-			return api.Submit(ctx, spec, key)
-		}
-		return t, err
+		return api.Submit(ctx, spec, key)
 	})
 	if t.Notice != "" {
 		a.PrintErrf("task %d: %s\n", t.ID, t.Notice)

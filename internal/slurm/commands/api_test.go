@@ -112,7 +112,7 @@ func (a *cannedAPI) respond(r *http.Request) (any, error) {
 		), nil
 	case "GET /v1/slurm":
 		fmt.Fprintln(a.log, "> GET /v1/slurm")
-		return apitype.Problem{Status: http.StatusNotFound, Code: "not_found", Detail: "this server is too old"}, nil
+		return apitype.SlurmSite{Pools: []string{"gpu"}, Nodes: []apitype.NodeType{testNodes("gpu", "H100-80GB", "Hopper", 2, 4, 81559)}}, nil
 	case "POST /v1/tasks":
 		var spec apitype.TaskSpec
 		err := json.NewDecoder(r.Body).Decode(&spec)

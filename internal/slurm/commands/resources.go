@@ -85,8 +85,7 @@ func (s *submission) requestLayout() (err error) {
 	}
 	if layout.Nodes > 1 {
 		s.spec.Members = layout.Nodes
-		// Always set Spread, except for an older server, which would reject the field. Such a server reports no pools.
-		s.spec.Spread = len(s.site.Pools) > 0
+		s.spec.Spread = true
 	}
 
 	// In gpupool, a CPU request is a limit as well as a reservation. So a GPU job that asks for no CPUs gets no
@@ -149,9 +148,7 @@ func (inv *invocation) takeWholeNodes(s *submission, layout *job.Layout, memoryM
 	})
 	// selectNodes has cleared GPUType, unless it names a MIG profile or a model that the pool lacks.
 	if len(usable) == 0 || s.job.Request.GPUType != "" {
-		if len(s.site.Pools) > 0 { // An older server reports no pools, and selectNodes has warned about that.
-			inv.Warnf("--exclusive has no effect: no whole nodes match the job, so it gets only the GPUs that --gres or --gpus ask for")
-		}
+		inv.Warnf("--exclusive has no effect: no whole nodes match the job, so it gets only the GPUs that --gres or --gpus ask for")
 		return false
 	}
 

@@ -11,7 +11,6 @@ import (
 
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
-	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/slurm/console"
 	"github.com/gpupool/gpupool/internal/slurm/gputype"
 	"github.com/gpupool/gpupool/internal/slurm/hostlist"
@@ -26,11 +25,7 @@ func fetchSite(ctx context.Context, api *client.Client, opts job.Options) (apity
 		"gres", "gpus", "gpus-per-node", "gpus-per-task").Name == "" { // None of them was given.
 		return apitype.SlurmSite{}, nil
 	}
-	site, err := api.SlurmSite(ctx)
-	if console.HasCode(err, work.CodeNotFound) {
-		err = nil
-	}
-	return site, err
+	return api.SlurmSite(ctx)
 }
 
 func findAlias(aliases []apitype.SlurmAlias, name string) (apitype.SlurmAlias, bool) {
@@ -69,9 +64,7 @@ func (inv *invocation) selectNodes(s *submission, opts job.Options) error {
 		alias, _ := findAlias(s.site.Constraints, feature)
 		s.spec.Pool = cmp.Or(s.spec.Pool, alias.Pool)
 	}
-	// There is nothing to resolve the options against if fetchSite returned an empty site.
-	if len(s.site.Pools) == 0 {
-		inv.WarnIgnored(opts, "the server is older than this command; restart it", "constraint", "exclusive")
+	if len(s.site.Pools) == 0 { // No option needed the site, so it was not fetched.
 		return nil
 	}
 

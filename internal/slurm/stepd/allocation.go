@@ -44,8 +44,8 @@ func currentAllocation() (*allocation, error) {
 }
 
 // makeStateDir creates the job's state directory on this node, inside the task's scratch directory, which gpupool
-// removes however the job ends. An older server provides no scratch directory; a temporary one is then used, and
-// cleanUp removes it.
+// removes however the job ends. Where that is missing, as in a container, a temporary one is used, and cleanUp
+// removes it.
 func (a *allocation) makeStateDir() (cleanUp func(), err error) {
 	if scratch := os.Getenv(program.ScratchVariable); scratch != "" {
 		a.stateDir = filepath.Join(scratch, "slurm")
