@@ -56,11 +56,6 @@ func (t *Ticket) loadAdapter(slot *engineSlot, status protocol.Status) (*engine.
 	if t.fellBack {
 		want = t.Model.Previous.AsAdapter()
 	}
-	if link.report.ProtocolVersion == 0 { // Adapters need version 1 of the worker protocol.
-		return nil, work.Unavailablef(
-			"adapter %s cannot be loaded, because worker %d runs an older gpupool: cancel that task, or rebuild the model's image",
-			t.Model.Name, link.ID.Task)
-	}
 	var loaded *engine.LoadedAdapter
 	if i := slices.IndexFunc(status.Adapters, func(x engine.LoadedAdapter) bool { return x.Adapter == want }); i >= 0 {
 		loaded = &status.Adapters[i]

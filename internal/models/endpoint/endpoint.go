@@ -25,7 +25,6 @@ import (
 	"github.com/gpupool/gpupool/internal/models/sizing"
 	"github.com/gpupool/gpupool/internal/models/worker/client"
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
-	"github.com/gpupool/gpupool/internal/site/people"
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
@@ -36,8 +35,8 @@ type Pool interface {
 	Tasks() (all []Task, changed <-chan struct{})
 	// Submit requests another worker.
 	Submit(ctx context.Context, s Submission) error
-	// Cancel stops a worker, allowing it its grace period.
-	Cancel(ctx context.Context, id work.TaskID) error
+	// Cancel stops a worker, allowing it its grace period. why continues "cancelled by the model endpoint,".
+	Cancel(ctx context.Context, id work.TaskID, why string) error
 	// ExpectedStart returns when a queued worker is expected to start; 0 means unknown.
 	ExpectedStart(id work.TaskID) work.Time
 }
@@ -65,12 +64,6 @@ type Task struct {
 	DeviceMiB int64        // memory of each; 0 means unknown
 	SliceMiB  int64        // how much of that is the worker's
 	IsShare   bool         // that part is no MIG instance
-
-	// NoEngineIsolation marks a worker that an earlier release submitted. It can only run engines whose secrets and
-	// Unix user are Secrets and RunAs.
-	NoEngineIsolation bool
-	Secrets           []string
-	RunAs             *people.Account
 }
 
 // Options configure an Endpoint.
@@ -132,7 +125,6 @@ type Endpoint struct {
 	// By the name of a class.
 	classes         map[string]*Model   // one representative model
 	fallbackClasses map[string][]string // other classes whose workers can run its models
-	hasLegacyWorker map[string]bool     // the last worker to connect was of release 0.4.0 or earlier
 	lastRefusal     map[string]string   // of a worker by the pool, which has been logged
 	forecasts       map[string]forecast
 }
@@ -151,7 +143,6 @@ func New(o Options) *Endpoint {
 		loading:          map[string]bool{},
 		answers:          map[string]answers{},
 		began:            time.Now(),
-		hasLegacyWorker:  map[string]bool{},
 		lastRefusal:      map[string]string{},
 		forecasts:        map[string]forecast{},
 	}

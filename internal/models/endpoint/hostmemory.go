@@ -138,7 +138,7 @@ func (e *Endpoint) TightLimits() (all []TightLimit) {
 		for _, short := range e.Scheduler.HostShortages() {
 			l := e.workers[short.Worker]
 			r := l.report
-			if r.LimitFreeMiB == 0 || l.cachedLimitMiB == 0 { // It has no limit, is of an earlier release, or has an override.
+			if r.LimitFreeMiB == 0 || l.cachedLimitMiB == 0 { // It has no limit, or has an override.
 				continue
 			}
 			usableMiB := min(l.cachedLimitMiB, r.HostMiB)

@@ -3,7 +3,6 @@ package endpoint
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"maps"
 	"slices"
 	"time"
@@ -74,36 +73,16 @@ func (l *workerLink) isCurrent() bool { return l.e.workers[l.workerID()] == l }
 // modelOf returns the model of an engine, or nil if that has been removed.
 func (e *Endpoint) modelOf(engine string) *Model { return e.models[event.ModelOf(engine)] }
 
-// lacksEngineIsolation reports whether the worker, being from an earlier release, cannot give each engine separate
-// GPUs, secrets and a Unix user. All its engines then inherit the worker's.
-func (l *workerLink) lacksEngineIsolation() bool {
-	return l.NoEngineIsolation || l.report.ProtocolVersion < 2
-}
-
-// canRun reports whether the worker can run m, which may be nil. A worker without engine isolation must have exactly
-// m's secrets and Unix user, and no more GPUs than m requests.
-func (l *workerLink) canRun(m *Model) bool {
-	if m == nil {
-		return false
-	}
-	if !l.lacksEngineIsolation() {
-		return true
-	}
-	return m.Identity() == fmt.Sprint(l.Secrets, l.RunAs) &&
-		max(m.Class.Request.GPUs, 1) >= len(l.Devices) &&
-		l.serves(m.Class.String())
-}
-
 // serves reports whether the worker belongs to the given class or to one of that class's fallback classes. A class
 // is a kind of worker, with a certain pool, image and GPU request.
 func (l *workerLink) serves(class string) bool {
 	return l.Class == class || slices.Contains(l.e.fallbackClasses[class], l.Class)
 }
 
-// newSlot adds a slot with the model's current command. The command stays empty if the worker cannot run the model.
+// newSlot adds a slot with the model's current command. The command stays empty if the model has been removed.
 func (l *workerLink) newSlot(name string) *engineSlot {
 	s := &engineSlot{adapters: map[string]*loadedAdapter{}}
-	if m := l.e.modelOf(name); l.canRun(m) {
+	if m := l.e.modelOf(name); m != nil {
 		s.Engine, s.upstreamName = m.engineSpec(), m.UpstreamName
 		s.Probe.Inference = m.firstProbe(l.e.answers[m.Name].route)
 		// If the secrets cannot be read, none are sent, and the worker refuses to start the engine.
@@ -187,7 +166,7 @@ func (l *workerLink) sendDesiredState() {
 		}
 	}
 	// List the model that starts next as cold, so that the worker can prefetch its weights.
-	if m, s := l.e.models[l.prefetch], l.slots[l.prefetch]; l.canRun(m) && (s == nil || s.ToDisk) {
+	if m, s := l.e.models[l.prefetch], l.slots[l.prefetch]; m != nil && (s == nil || s.ToDisk) {
 		next := m.engineSpec()
 		next.State = phase.Cold
 		desired.Engines = append(desired.Engines, next)

@@ -62,7 +62,8 @@ func (o singleWorker) start(t *testing.T) *Endpoint {
 func (e *Endpoint) reportEngine(s protocol.Status) {
 	s.ReplicaName = "m"
 	e.runInLoopAndWait(func() {
-		e.workers[1].applyReport(protocol.Report{Revision: e.workers[1].revision, Engines: []protocol.Status{s}})
+		s.StateRevision = e.workers[1].revision
+		e.workers[1].applyReport(protocol.Report{ProtocolVersion: protocol.Version, Revision: e.workers[1].revision, Engines: []protocol.Status{s}})
 	})
 }
 
@@ -134,7 +135,7 @@ func TestDesiredStateIsResentAfterReconnect(t *testing.T) {
 		o := singleWorker{written: make(chan string, 100), writeErrors: make(chan error)}
 		e := o.start(t)
 		const ahead = 1 << 62
-		e.runInLoopAndWait(func() { e.workers[1].applyReport(protocol.Report{Revision: ahead}) })
+		e.runInLoopAndWait(func() { e.workers[1].applyReport(protocol.Report{ProtocolVersion: protocol.Version, Revision: ahead}) })
 		time.Sleep(20 * time.Second) // until its model is started ahead
 		for len(o.written) > 1 {
 			<-o.written

@@ -1,6 +1,7 @@
 package endpoint
 
 import (
+	"fmt"
 	"slices"
 	"time"
 
@@ -22,6 +23,8 @@ const (
 	// successorPatience is how long a drain waits for a job that is known to make room. It covers a borrower's default
 	// minimum run time.
 	successorPatience = 15 * time.Minute
+	// unsupportedBackoff is the wait after a new worker has turned out to run a gpupool that is too old.
+	unsupportedBackoff = 5 * time.Minute
 )
 
 // maintenance is the progress of emptying a worker.
@@ -110,17 +113,21 @@ func (e *Endpoint) logHandover() {
 	}
 }
 
-// WorkerIgnoringTexts returns the task of a worker that may get a model's engines but predates protocol.Engine.Texts, or 0.
-func (e *Endpoint) WorkerIgnoringTexts(model string) (task uint64) {
-	e.runInLoopAndWait(func() {
-		m := e.models[model]
-		for _, l := range e.workers { // map order is irrelevant: a maximum
-			if l.registered && l.report.ProtocolVersion < 4 && l.canRun(m) && l.serves(m.Class.String()) {
-				task = max(task, l.ID.Task)
-			}
-		}
-	})
-	return task
+// stopUnsupported cancels a worker that is too old to serve through. Its models start cold on a new one.
+func (l *workerLink) stopUnsupported(version int) {
+	e := l.e
+	why := fmt.Sprintf("it speaks worker protocol %d, and this release needs %d or later", version, protocol.OldestVersion)
+	go e.cancelWithReason(l.workerID(), "because "+why)
+	if l.exitRequested {
+		return
+	}
+	l.exitRequested = true
+	e.Log.Warn("stopping a model worker, because "+why, "task", l.workerID(), "host", l.Host)
+	if l.SubmittedFor >= protocol.OldestVersion { // The gpupool that it runs is not the server's, and neither would the next one's be.
+		refusal := &work.Error{Code: work.CodeImpossible, Retry: unsupportedBackoff,
+			Msg: fmt.Sprintf("its worker (task %d) was stopped, because %s: upgrade gpupool on %s, or in the model's image", l.workerID(), why, l.Host)}
+		e.control.Submitted(e.now(), l.Class, refusal)
+	}
 }
 
 // refuseWithoutGPUs refuses the requests that wait while every GPU for their model is out of service, unless an

@@ -3,7 +3,6 @@ package endpoint
 import (
 	"cmp"
 	"encoding/json"
-	"fmt"
 	"reflect"
 	"slices"
 	"time"
@@ -59,7 +58,7 @@ type Model struct {
 
 	CopyOnceFailure string // see protocol.Engine
 	BOS             string // likewise
-	Wrapped         bool   // its worker must reach into a container or a script, which takes protocol version 3
+	Wrapped         bool   // its worker must reach into a container or a script
 	LoRA            engine.LoRA
 
 	Scopes          Scopes
@@ -140,7 +139,6 @@ type Class struct {
 // Submission asks for one worker of a class. Its other fields are not part of the class's identity.
 type Submission struct {
 	Class
-	Secrets       []string // see Endpoint.workerSecrets
 	MinGPUMiB     int64    // the smallest part of a GPU on which each of its models can run
 	BesideMiB     int64    // see work.Request
 	NewHostGPUMiB int64    // see work.Spec
@@ -252,9 +250,6 @@ func (m *Model) schedulerModel() event.Model {
 	}
 	return x
 }
-
-// Identity returns a key for comparing the secrets and Unix user of two models of a class.
-func (m *Model) Identity() string { return fmt.Sprint(m.Secrets, m.RunAs) }
 
 // firstProbe returns what a new engine of the model is asked. clientRoute is where clients were last answered, or "".
 func (m *Model) firstProbe(clientRoute string) engine.Inference {

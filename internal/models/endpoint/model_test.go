@@ -30,22 +30,10 @@ func TestCanJoin(t *testing.T) {
 	}
 }
 
-func TestOldWorkerRunsOnlyWhatItWasStartedFor(t *testing.T) {
-	own := Model{Class: Class{Request: work.Request{GPUs: 2}}}
-	narrow, secret, user := own, own, own
-	narrow.Class.Request.GPUs = 1
+func TestSecretsAndUserChangeTheLaunch(t *testing.T) {
+	var own, secret, user Model
 	secret.Secrets = []string{"S"}
 	user.RunAs = &people.Account{}
-	l := &workerLink{e: &Endpoint{}, Task: Task{Class: own.Class.String(), Devices: []string{"a", "b"}}}
-	l.e.fallbackClasses = map[string][]string{narrow.Class.String(): {l.Class}}
-	for _, version := range []int{1, 2} {
-		l.report.ProtocolVersion = version
-		for _, m := range []*Model{&own, &narrow, &secret, &user} {
-			if got := l.canRun(m); got != (version == 2 || m == &own) {
-				t.Errorf("protocol %d, %s %s: got %t", version, m.Class, m.Identity(), got)
-			}
-		}
-	}
 	if own.LaunchID() == secret.LaunchID() || own.LaunchID() == user.LaunchID() {
 		t.Error("other secrets or another user would not replace running engines")
 	}

@@ -29,15 +29,8 @@ func (e *Endpoint) worstPauseCheck(m *Model) (worst protocol.PauseCheck) {
 	}
 	for _, l := range e.workers { // map order is irrelevant: a maximum
 		for _, s := range l.report.Engines {
-			if event.ModelOf(s.ReplicaName) != m.Name {
-				continue
-			}
-			c := s.PauseCheck
-			if c.Result == "" && s.CanSleepMidRequest && !l.report.FakeGPUs {
-				c = protocol.PauseCheck{Result: apitype.PauseUnchecked, Why: "its worker is of an earlier release"}
-			}
-			if badness(c) > badness(worst) {
-				worst = c
+			if event.ModelOf(s.ReplicaName) == m.Name && badness(s.PauseCheck) > badness(worst) {
+				worst = s.PauseCheck
 			}
 		}
 	}

@@ -18,9 +18,6 @@ func TestPauseVerdictIsStoredAndSent(t *testing.T) {
 		f.serveOne()
 		s := awake()
 		s.CanSleepMidRequest = true
-		f.report(s)
-		unittest.Equal(t, "on an earlier worker", f.status("m").PauseCheck, apitype.PauseUnchecked)
-
 		s.PauseCheck = protocol.PauseCheck{Result: apitype.PausePassed, Version: "1"}
 		f.report(s)
 		unittest.Equal(t, "learned", learned, protocol.PauseChecks{s.PauseCheck})

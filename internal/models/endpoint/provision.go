@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"maps"
 	"slices"
 	"sort"
 	"strings"
@@ -47,7 +46,7 @@ func (p controlledPool) Submit(class string) {
 		go p.runInLoop(func() { p.control.Submitted(p.now(), class, nil) })
 		return
 	}
-	next := Submission{Class: m.Class, Secrets: p.workerSecrets(m.Class)}
+	next := Submission{Class: m.Class}
 	next.PreferHosts, next.NewHostGPUMiB = m.FilesOn, p.newHostGPUMiB(class)
 	next.AvoidHosts = append(p.hostsOfMissingWorkers(), p.soleHost(class)...)
 	if h := p.control.Handover(); h.Class == class && h.To == 0 && p.workers[h.From] != nil && p.workers[h.From].Class == class {
@@ -154,21 +153,6 @@ func (e *Endpoint) lastOutput(id runner.ID) string {
 	return strings.ReplaceAll(strings.TrimSpace(strings.ToValidUTF8(string(b), "?")), "\n", "; ")
 }
 
-// workerSecrets returns the secrets that a class's next worker must be started with. Normally there are none, since
-// each engine is sent its own. If the image has an older gpupool that cannot do that, the worker gets the secrets of
-// the model that has waited longest.
-func (e *Endpoint) workerSecrets(c Class) []string {
-	if !e.hasLegacyWorker[c.String()] || c.Image == "" {
-		return nil
-	}
-	for _, id := range slices.Sorted(maps.Keys(e.tickets)) {
-		if m := e.models[e.tickets[id].arrival.Model]; m != nil && m.Class.String() == c.String() && !e.hasEngine(m.Name) {
-			return m.Secrets
-		}
-	}
-	return nil
-}
-
 // forecast caches when the pool expects a class's next worker to start. start is 0 if that is unknown.
 type forecast struct{ madeAt, start work.Time }
 
@@ -191,10 +175,12 @@ func (e *Endpoint) retryAfter(class string, guess time.Duration) time.Duration {
 	return max(f.start.Sub(now), control.SubmitBackoff)
 }
 
-func (e *Endpoint) cancel(id work.TaskID) {
+func (e *Endpoint) cancel(id work.TaskID) { e.cancelWithReason(id, "which no longer needs it") }
+
+func (e *Endpoint) cancelWithReason(id work.TaskID, why string) {
 	ctx, cancel := context.WithTimeout(e.ctx, releaseTimeout)
 	defer cancel()
-	if err := e.Pool.Cancel(ctx, id); err != nil && ctx.Err() == nil {
+	if err := e.Pool.Cancel(ctx, id, why); err != nil && ctx.Err() == nil {
 		e.Log.Debug("cannot cancel a model worker; it may have exited", "task", id, "err", err)
 	}
 }

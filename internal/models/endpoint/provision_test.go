@@ -26,9 +26,9 @@ type fullPool struct{ until work.Time }
 func (fullPool) Tasks() ([]Task, <-chan struct{}) {
 	return []Task{{ID: runner.ID{Task: 1}, Class: Class{}.String()}}, nil
 }
-func (fullPool) Submit(context.Context, Submission) error  { return nil }
-func (fullPool) Cancel(context.Context, work.TaskID) error { return nil }
-func (f fullPool) ExpectedStart(work.TaskID) work.Time     { return f.until }
+func (fullPool) Submit(context.Context, Submission) error          { return nil }
+func (fullPool) Cancel(context.Context, work.TaskID, string) error { return nil }
+func (f fullPool) ExpectedStart(work.TaskID) work.Time             { return f.until }
 
 func TestRetryAfterFollowsForecast(t *testing.T) {
 	for _, x := range []struct{ free, after time.Duration }{{time.Hour, 55 * time.Minute}, {0, 5 * time.Minute}} {
@@ -66,6 +66,7 @@ type scriptedPool struct {
 	submissions int // for how many workers
 	changed     chan struct{}
 	last        Submission
+	cancelled   []string // the reasons
 	onSubmit    func(*Task) error
 }
 
@@ -90,9 +91,10 @@ func (c *scriptedPool) Submit(_ context.Context, class Submission) error {
 	return nil
 }
 
-func (c *scriptedPool) Cancel(_ context.Context, id work.TaskID) error {
+func (c *scriptedPool) Cancel(_ context.Context, id work.TaskID, why string) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	c.cancelled = append(c.cancelled, why)
 	c.tasks = slices.DeleteFunc(c.tasks, func(t Task) bool { return t.ID.Task == uint64(id) })
 	return nil
 }
@@ -151,20 +153,6 @@ func TestReaddedModelGetsWorker(t *testing.T) {
 			}
 		}
 	})
-}
-
-func TestWorkersOfOldImagesGetTheirModelsSecrets(t *testing.T) {
-	m := &Model{Class: Class{Image: "old"}}
-	m.Name, m.Secrets = "m", []string{"TOKEN"}
-	e, class := New(Options{}), m.Class.String()
-	e.models = map[string]*Model{"m": m}
-	e.tickets[1] = e.NewTicket(m, event.RequestArrived{})
-	for _, outdated := range []bool{false, true} {
-		e.hasLegacyWorker[class] = outdated
-		if got := e.workerSecrets(m.Class); len(got) > 0 != outdated {
-			t.Errorf("outdated is %t, and the worker gets the secrets %v", outdated, got)
-		}
-	}
 }
 
 func TestRepeatedRefusalIsLoggedOnce(t *testing.T) {

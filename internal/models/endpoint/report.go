@@ -3,13 +3,11 @@ package endpoint
 import (
 	"cmp"
 	"crypto/rand"
-	"fmt"
 	"maps"
 	"slices"
 	"time"
 
 	"github.com/gpupool/gpupool/internal/models/cost"
-	"github.com/gpupool/gpupool/internal/models/engine"
 	"github.com/gpupool/gpupool/internal/models/phase"
 	"github.com/gpupool/gpupool/internal/models/schedule/event"
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
@@ -24,6 +22,10 @@ import (
 // also registers the worker, with any engines that it kept running while no server was connected.
 func (l *workerLink) applyReport(r protocol.Report) {
 	if !l.isCurrent() { // The worker has been removed or restarted since.
+		return
+	}
+	if r.ProtocolVersion < protocol.OldestVersion {
+		l.stopUnsupported(r.ProtocolVersion)
 		return
 	}
 	before := l.report
@@ -43,8 +45,7 @@ func (l *workerLink) applyReport(r protocol.Report) {
 		if existing != nil {
 			delete(l.e.cachedMachineMiB, l.Host) // The cached capacity omits these engines' memory.
 		}
-		l.e.hasLegacyWorker[l.Class] = r.ProtocolVersion < 2 // Before protocol version 2, engines cannot have separate secrets.
-		if l.isLeftover() && l.hasGuest() {                  // The scheduler must know that before it sees the engines.
+		if l.isLeftover() && l.hasGuest() { // The scheduler must know that before it sees the engines.
 			l.e.step(l.e.describeModels())
 		}
 	}
@@ -105,46 +106,33 @@ func (l *workerLink) applyUsage(u protocol.Usage) {
 	}
 }
 
-// describe returns the worker's capacity, and which models it can run.
+// describe returns the worker's classes and capacity.
 func (l *workerLink) describe(existing []event.EngineObserved) event.WorkerUpdated {
 	also := l.classify()
 	c := l.capacity
 	w := event.WorkerUpdated{
-		ID:              l.workerID(),
-		Class:           l.Class,
-		AlsoClasses:     also,
-		Cordoned:        l.Cordoned || l.NodeLost,
-		Obsolete:        l.NodeLost && !l.Cordoned,
-		Outdated:        l.isOutdated(),
-		Host:            l.Host,
-		MemoryLimitKey:  l.memoryLimitKey(),
-		HostMiB:         c.hostMiB,
-		MachineMiB:      cmp.Or(l.e.HostMiBOverride, l.e.cachedMachineMiB[l.Host], c.machineMiB), // A neighbour may have measured since.
-		Devices:         len(l.Devices),
-		DeviceMiB:       c.deviceMiB,
-		UsableGPUMiB:    c.gpuMiB,
-		UsableByDevice:  l.usableByDevice(),
-		Indexes:         l.indexes(),
-		BesideOthers:    otherPrograms(l.GPUs) != "",
-		BesideJobs:      l.IsShare && !l.report.FakeGPUs,
-		Fake:            l.report.FakeGPUs,
-		CanSuspendStart: l.report.ProtocolVersion > 0,
-		Engines:         existing,
+		ID:             l.workerID(),
+		Class:          l.Class,
+		AlsoClasses:    also,
+		Cordoned:       l.Cordoned || l.NodeLost,
+		Obsolete:       l.NodeLost && !l.Cordoned,
+		Outdated:       l.isOutdated(),
+		Host:           l.Host,
+		MemoryLimitKey: l.memoryLimitKey(),
+		HostMiB:        c.hostMiB,
+		MachineMiB:     cmp.Or(l.e.HostMiBOverride, l.e.cachedMachineMiB[l.Host], c.machineMiB), // A neighbour may have measured since.
+		Devices:        len(l.Devices),
+		DeviceMiB:      c.deviceMiB,
+		UsableGPUMiB:   c.gpuMiB,
+		UsableByDevice: l.usableByDevice(),
+		Indexes:        l.indexes(),
+		BesideOthers:   otherPrograms(l.GPUs) != "",
+		BesideJobs:     l.IsShare && !l.report.FakeGPUs,
+		Fake:           l.report.FakeGPUs,
+		Engines:        existing,
 	}
 	if existing != nil {
 		w.Inherited = l.inherited
-	}
-	if l.lacksEngineIsolation() || l.report.ProtocolVersion < 3 {
-		// A worker from an earlier release can run only some models. A nil list would mean no restriction.
-		w.OnlyModels = []string{}
-		for _, name := range slices.Sorted(maps.Keys(l.e.models)) {
-			if m := l.e.models[name]; l.canRun(m) && (!m.Wrapped || l.report.ProtocolVersion >= 3) {
-				w.OnlyModels = append(w.OnlyModels, name)
-			}
-		}
-		if !l.lacksEngineIsolation() && len(w.OnlyModels) == len(l.e.models) {
-			w.OnlyModels = nil
-		}
 	}
 	return w
 }
@@ -186,8 +174,7 @@ func (l *workerLink) forwardEngineState(s *engineSlot) {
 	}
 	acknowledged := s.StateRevision != 0 && l.report.Revision >= s.StateRevision
 	// A failure is stale if it predates the current request to wake the engine.
-	staleFailure := l.report.ProtocolVersion > 0 && status.Failure != "" &&
-		status.StateRevision < s.StateRevision && s.State == phase.Awake
+	staleFailure := status.Failure != "" && status.StateRevision < s.StateRevision && s.State == phase.Awake
 	ev := l.engineEvent(status)
 	alreadyReported := ev == s.observed && ev.State != phase.Cold
 	if !acknowledged || staleFailure || status.ChangingTo != "" || alreadyReported {
@@ -225,8 +212,7 @@ func (l *workerLink) forwardEngineState(s *engineSlot) {
 	}
 }
 
-// engineEvent converts a reported status to a scheduler event. Workers of protocol version 0 report no abilities, so
-// the model says whether the engine can sleep.
+// engineEvent converts a reported status to a scheduler event.
 func (l *workerLink) engineEvent(s protocol.Status) event.EngineObserved {
 	ev := event.EngineObserved{
 		Worker:      l.workerID(),
@@ -251,7 +237,7 @@ func (l *workerLink) engineEvent(s protocol.Status) event.EngineObserved {
 		GPUMiB:      s.GPUMiB,
 		HostMiB:     s.HostMiB,
 		KVMiB:       s.KVMiB,
-		Failure:     l.explainFailure(s),
+		Failure:     s.Failure,
 		Permanent:   s.FailureIsPermanent,
 		OutOfMemory: s.OutOfMemory,
 		NeedKVMiB:   s.NeedKVMiB,
@@ -261,9 +247,6 @@ func (l *workerLink) engineEvent(s protocol.Status) event.EngineObserved {
 		SleepRefused:  s.SleepRefused,
 
 		SuspectHostCache: s.PauseCheck.Failed() && s.OffloadMiB > 0,
-	}
-	if m := l.e.models[s.ReplicaName]; l.report.ProtocolVersion == 0 && m != nil {
-		ev.CanSleep = m.Memory.CanSleep
 	}
 	if others := otherPrograms(l.gpusOf(s)); s.OutOfMemory && others != "" {
 		ev.Failure += "; " + others
@@ -295,7 +278,6 @@ func (l *workerLink) measureCapacity() capacity {
 	c := capacity{deviceMiB: cmp.Or(l.DeviceMiB, r.GPUMiB)}
 	c.hostMiB, c.machineMiB = l.measureHostMemory()
 	switch {
-	case r.ProtocolVersion == 0: // A worker this old cannot size engines. With gpuMiB 0, one is awake at a time.
 	case r.FakeGPUs && l.DeviceMiB == 0: // It has no GPU, so any number of its engines can be awake.
 		c.gpuMiB = 1000 * cost.NoGPUMiB
 	case r.FakeGPUs:
@@ -306,14 +288,4 @@ func (l *workerLink) measureCapacity() capacity {
 		c.gpuMiB = cost.Usable(min(r.GPUMiB, cmp.Or(l.SliceMiB, r.GPUMiB)))
 	}
 	return c
-}
-
-// explainFailure adds a remedy to those failures of a worker of 0.9.0 or earlier from which a new worker may recover.
-func (l *workerLink) explainFailure(s protocol.Status) string {
-	mayRecover := engine.LacksToolkit(s.Failure) || engine.FitTokens(s.Failure) > 0
-	if l.report.RecoversStarts || !mayRecover {
-		return s.Failure
-	}
-	return fmt.Sprintf("%s (Its worker, task %d, is of an earlier release, and a new one may recover from this. "+
-		"To get one, run gpupool gpus drain GPU --wait for its GPUs, uncordon them, and restart this model.)", s.Failure, l.workerID())
 }

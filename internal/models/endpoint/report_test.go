@@ -65,24 +65,6 @@ func TestMachineCapacityIsFreePlusHeldMemory(t *testing.T) {
 	unittest.Equal(t, "the planner's figure with an override", l.measureCapacity().machineMiB, 100)
 }
 
-func TestOlderWorkersAreNotAskedForWhatTheyLack(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		f := newFixture(t, testModel("m"), testModel("docker"))
-		ticket := f.serveOne()
-		f.runInLoopAndWait(func() {
-			l := f.workers[1]
-			l.report.ProtocolVersion = 2
-			unittest.Equal(t, "without a wrapped engine", l.describe(nil).OnlyModels, nil)
-			f.models["docker"].Wrapped = true
-			unittest.Equal(t, "with one", l.describe(nil).OnlyModels, []string{"m"})
-			l.report.ProtocolVersion, f.models["m"].Memory.CanSleep = 0, true
-			unittest.Equal(t, "sleeps as its kind does", l.engineEvent(awake()).CanSleep, true)
-			_, err := ticket.loadAdapter(l.slots["m"], awake())
-			unittest.Contains(t, "adapter", err, "runs an older gpupool")
-		})
-	})
-}
-
 func TestRestartedServerWaitsOnlyForSilentWorkers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFixture(t, testModel("m"))
@@ -105,26 +87,47 @@ func TestSuspendedStartIsShownAsStarting(t *testing.T) {
 	})
 }
 
-func TestWorkersBeforeVersion4IgnoreTexts(t *testing.T) {
+// The first worker is left from an earlier server. Its successors run an old gpupool only if the image has one.
+func TestUnsupportedWorkerIsStopped(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := newFixture(t, testModel("m"))
-		f.serveOne()
-		unittest.Equal(t, "current", f.WorkerIgnoringTexts("m"), 0)
-		f.runInLoopAndWait(func() { f.workers[1].report.ProtocolVersion = 3 })
-		unittest.Equal(t, "older", f.WorkerIgnoringTexts("m"), 1)
-		unittest.Equal(t, "unknown model", f.WorkerIgnoringTexts("x"), 0)
+		m := testModel("m")
+		m.Pinned = true
+		f := newFixture(t, m)
+		reportAsOld := func(id work.TaskID, submittedFor int) {
+			f.runInLoopAndWait(func() {
+				f.workers[id].SubmittedFor = submittedFor
+				f.workers[id].applyReport(protocol.Report{ProtocolVersion: protocol.OldestVersion - 1, Engines: []protocol.Status{awake()}})
+			})
+			synctest.Wait()
+			f.runInLoopAndWait(func() { f.syncWorkers() })
+			time.Sleep(time.Minute)
+			synctest.Wait()
+		}
+		ticket := f.request("m")
+		reportAsOld(1, 0)
+		unittest.Equal(t, "reasons", f.pool.cancelled, []string{"because it speaks worker protocol 3, and this release needs 4 or later"})
+		unittest.Equal(t, "the request waits for the next worker", outcome(ticket), "")
+		unittest.Equal(t, "workers", f.pool.submissions, 2)
+
+		reportAsOld(2, protocol.Version)
+		unittest.Contains(t, "with an old image", outcome(ticket), "needs 4 or later: upgrade gpupool")
+		unittest.Equal(t, "workers during the backoff", f.pool.submissions, 2)
+		time.Sleep(unsupportedBackoff)
+		synctest.Wait()
+		unittest.Equal(t, "workers after it", f.pool.submissions, 3)
 	})
 }
 
-func TestOldWorkerIsNamedIfANewOneWouldRecover(t *testing.T) {
-	status := protocol.Status{Failure: "RuntimeError: Could not find nvcc"}
-	l := &workerLink{}
-	l.ID.Task = 7
-	unittest.Contains(t, "an old worker", l.explainFailure(status), "task 7, is of an earlier release")
-	unittest.Contains(t, "the remedy", l.explainFailure(status), "gpus drain GPU --wait")
-	unittest.Equal(t, "another failure", l.explainFailure(protocol.Status{Failure: "killed"}), "killed")
-	l.report.RecoversStarts = true
-	unittest.Equal(t, "a new worker", l.explainFailure(status), status.Failure)
+func TestWorkerOfTheLastReleaseServes(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFixture(t, testModel("m"))
+		ticket := f.request("m")
+		f.runInLoopAndWait(func() {
+			f.workers[1].applyReport(protocol.Report{ProtocolVersion: protocol.OldestVersion, GPUMiB: 80000, Engines: []protocol.Status{awake()}})
+		})
+		unittest.Equal(t, "engine", outcome(ticket), "http://127.0.0.1:1")
+		unittest.Equal(t, "cancelled", f.pool.cancelled, nil)
+	})
 }
 
 func TestWaitForAnEngineHasItsTrueReason(t *testing.T) {

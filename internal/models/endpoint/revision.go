@@ -40,10 +40,9 @@ func (m *Model) hasFixedName() bool {
 	return names != "" && !strings.Contains(names, "PORT") && !strings.Contains(names, "PID")
 }
 
-// keepRevision gives an adopted engine the revision that it runs, so that its worker does not restart it. A worker of
-// 0.5.0 or earlier does not say which that is; the last one that worked is the likeliest.
+// keepRevision gives an adopted engine the revision that it runs, so that its worker does not restart it.
 func (l *workerLink) keepRevision(s *engineSlot, launch string) {
-	if m := l.e.modelOf(s.ReplicaName); m != nil && l.canRun(m.Previous) && (launch == "" || launch == m.Previous.Launch) {
+	if m := l.e.modelOf(s.ReplicaName); m != nil && m.Previous != nil && launch == m.Previous.Launch {
 		spec := m.Previous.engineSpec()
 		spec.ReplicaName = s.ReplicaName
 		s.Engine, s.upstreamName = spec, m.Previous.UpstreamName

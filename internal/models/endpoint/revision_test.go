@@ -17,21 +17,19 @@ func TestLaunchIDIsStable(t *testing.T) {
 }
 
 func TestAdoptedEngineKeepsItsRevision(t *testing.T) {
-	for _, reported := range []string{"old", "" /* by a worker of 0.5.0 */} {
-		synctest.Test(t, func(t *testing.T) {
-			old, m := testModel("m"), testModel("m")
-			old.Launch, old.UpstreamName = "old", "old name"
-			m.Launch, m.Command, m.Previous = "new", []string{"typo"}, &old
-			f := newFixture(t, m)
-			ticket, running := f.request("m"), awake()
-			running.Launch = reported
-			f.pool.onSubmit = func(*Task) error { return nil } // Further workers stay queued.
-			f.report(running)
-			unittest.Equal(t, "command", f.desired().Engines[0].Command, old.Command)
-			unittest.Equal(t, "engine", (<-ticket.reply).engine.UpstreamName, "old name")
-			unittest.Equal(t, "revision", f.status("m").Revision.State, "rolling_out")
-		})
-	}
+	synctest.Test(t, func(t *testing.T) {
+		old, m := testModel("m"), testModel("m")
+		old.Launch, old.UpstreamName = "old", "old name"
+		m.Launch, m.Command, m.Previous = "new", []string{"typo"}, &old
+		f := newFixture(t, m)
+		ticket, running := f.request("m"), awake()
+		running.Launch = "old"
+		f.pool.onSubmit = func(*Task) error { return nil } // Further workers stay queued.
+		f.report(running)
+		unittest.Equal(t, "command", f.desired().Engines[0].Command, old.Command)
+		unittest.Equal(t, "engine", (<-ticket.reply).engine.UpstreamName, "old name")
+		unittest.Equal(t, "revision", f.status("m").Revision.State, "rolling_out")
+	})
 }
 
 func TestEngineStaysWhenSmallerGPUsJoin(t *testing.T) {

@@ -37,7 +37,7 @@ type Inference struct {
 	Route string `json:"route,omitempty"`
 	Model string `json:"model,omitempty"` // "" is the first that the engine lists
 
-	// Required says that an answer on another route will not do. Workers of 0.7.0 and earlier ignore it.
+	// Required says that an answer on another route will not do.
 	Required bool `json:"required,omitempty"`
 }
 

@@ -217,7 +217,7 @@ func (p *pool) Submit(_ context.Context, c endpoint.Submission) error {
 
 func (p *pool) ExpectedStart(work.TaskID) work.Time { return 0 }
 
-func (p *pool) Cancel(_ context.Context, id work.TaskID) error {
+func (p *pool) Cancel(_ context.Context, id work.TaskID, _ string) error {
 	if t := p.find(runner.ID{Task: uint64(id)}); t != nil && t.in != nil {
 		t.leave <- syscall.SIGTERM
 	} else if t != nil {

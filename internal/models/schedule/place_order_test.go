@@ -46,7 +46,7 @@ func (w *workstation) add(m truth) {
 func (w *workstation) chat(model string) time.Duration {
 	for len(w.workers) < min(w.gpus, len(w.added)) {
 		w.lastID++
-		w.addWorker(event.WorkerUpdated{ID: w.lastID, HostMiB: 256 << 10, DeviceMiB: w.deviceMiB, UsableGPUMiB: cost.Usable(w.deviceMiB), CanSuspendStart: true})
+		w.addWorker(event.WorkerUpdated{ID: w.lastID, HostMiB: 256 << 10, DeviceMiB: w.deviceMiB, UsableGPUMiB: cost.Usable(w.deviceMiB)})
 	}
 	w.step(event.ClassBlocked{Blocked: len(w.workers) == w.gpus})
 	w.requests++

@@ -124,9 +124,7 @@ func (s *Scheduler) beginDisplacement() bool {
 func (s *Scheduler) chooseWorkersToDrain(needy *class) (best []*worker) {
 	// Start from all workers, and remove those that must be spared: the function returns true to spare w.
 	candidates := slices.DeleteFunc(slices.Clone(s.workers), func(w *worker) bool {
-		// Draining a worker that needy already uses gains nothing, unless the worker is restricted to certain models
-		// and so may be unable to run the unplaceable one.
-		alreadyServesClass := needy.ownsOrBorrows(w) && (w.OnlyModels == nil || !needy.hasUnplaceableModel)
+		alreadyServesClass := needy.ownsOrBorrows(w) // Draining it would gain nothing.
 		if w.class.Pool != needy.Pool || !w.schedulable() || alreadyServesClass || !w.hasGPUFor(needy) || !needy.acceptsHost(w.Host) {
 			return true
 		}

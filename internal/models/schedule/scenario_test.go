@@ -73,17 +73,14 @@ func (w *world) directive(d *datadriven.TestData) error {
 			all = append(all, parseModel(strings.Fields(line)))
 		}
 		w.setModels(all)
-	case "worker": // ID [class=] [host=] [ram=GiB] [pod=] [gpus=] [gpu=GiB] [only=MODEL] [fake] [old] [asleep=MODEL] [awake=MODEL]
+	case "worker": // ID [class=] [host=] [ram=GiB] [pod=] [gpus=] [gpu=GiB] [fake] [asleep=MODEL] [awake=MODEL]
 		x := event.WorkerUpdated{ID: event.WorkerID(id(0)), Class: o["class"], Host: o["host"], HostMiB: o.number("ram", 1000) << 10, DeviceMiB: 80 << 10,
-			UsableGPUMiB: o.number("gpu", 78) << 10, Devices: int(o.number("gpus", 1)), MemoryLimitKey: o["pod"], MachineMiB: o.number("machine", 0) << 10, Fake: o.has("fake"), CanSuspendStart: !o.has("old")}
+			UsableGPUMiB: o.number("gpu", 78) << 10, Devices: int(o.number("gpus", 1)), MemoryLimitKey: o["pod"], MachineMiB: o.number("machine", 0) << 10, Fake: o.has("fake")}
 		if m, ok := w.models[o["awake"]]; ok {
 			x.Engines = append(x.Engines, event.EngineObserved{EngineName: m.Name, Launch: o["program"], DeviceCount: max(m.Class.Milli/1000, 1), State: phase.Awake, GPUMiB: m.gpuMiB, Abilities: m.Abilities})
 		}
 		if m, ok := w.models[o["asleep"]]; ok {
 			x.Engines = append(x.Engines, event.EngineObserved{EngineName: m.Name, Launch: o["program"], DeviceCount: max(m.Class.Milli/1000, 1), State: phase.Asleep, GPUMiB: m.residueMiB, Abilities: m.Abilities})
-		}
-		if o.has("only") {
-			x.OnlyModels = []string{o["only"]}
 		}
 		w.addWorker(x)
 	case "cordon", "uncordon": // ID

@@ -62,7 +62,7 @@ func (e *engine) startProgressing() bool { return e.Phase() == phase.Starting &&
 func (e *engine) canSuspendStart() bool {
 	w := e.worker
 	isMeasured := w.Fake || w.reportsGPUMemory || w.UsableGPUMiB == 0
-	return w.CanSuspendStart && !e.model.RunByDaemon && isMeasured
+	return !e.model.RunByDaemon && isMeasured
 }
 
 // clashesWithStart reports whether a planned start must let another on its GPUs end first. An engine that is given a

@@ -99,6 +99,10 @@ func (h *harness) send(w protocol.DesiredState) {
 	h.t.Helper()
 	h.revision++
 	w.Revision = h.revision
+	w.Engines = slices.Clone(w.Engines)
+	for i, e := range w.Engines { // The server's is a digest of the definition.
+		w.Engines[i].Launch = fmt.Sprint(e.Kind, e.Command, e.Env, e.Dir, e.HealthPath, e.Secrets, e.RunAs)
+	}
 	if err := json.NewEncoder(h.in).Encode(w); err != nil {
 		h.t.Fatal(err)
 	}

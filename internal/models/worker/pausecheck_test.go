@@ -69,7 +69,7 @@ func TestPauseVerdictsOfOtherWorkers(t *testing.T) {
 	unittest.Equal(t, "when asked to check again", h.move(e, asleep).PauseCheck.Result, apitype.PausePending)
 
 	h.move(e, awake)
-	e.PauseChecks[0].Result, e.Busy, e.MayRefuseSleep = apitype.PauseFailed, true, true
+	e.PauseChecks[0].Result, e.Busy = apitype.PauseFailed, true
 	h.want(as(e, asleep))
 	h.await("m", func(s protocol.Status) bool { return s.SleepRefused })
 }

@@ -52,7 +52,7 @@ func retryRefusals(p *process, sleep engine.Switch, mayGiveUp bool) engine.Switc
 // mayRefuseSleep reports whether the server would wait for the engine's requests. An idle engine that went on refusing
 // would be told to sleep for ever, so it times out and is stopped.
 func (r *replica) mayRefuseSleep() bool {
-	return r.want.MayRefuseSleep && (r.want.Busy || len(r.inherited) > 0)
+	return r.want.Busy || len(r.inherited) > 0
 }
 
 // refuseSleep leaves the engine awake, although the server asked in a revision that it sleep.

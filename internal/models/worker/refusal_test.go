@@ -16,7 +16,7 @@ func refusing(t *testing.T, kind, times string) (*harness, protocol.Engine, prot
 	e.PauseChecks = passedPause(s)
 	h.poke(s, "/begin")
 	h.poke(s, "/refuse?"+times)
-	e.Busy, e.MayRefuseSleep = true, true
+	e.Busy = true
 	return h, e, s
 }
 
@@ -49,21 +49,12 @@ func TestLastingRefusalLeavesTheEngineAwake(t *testing.T) {
 	}
 }
 
-func TestRefusalUnderAnEarlierServerWaitsForTheRequests(t *testing.T) {
-	h, e, s := refusing(t, "sglang", "1000")
-	e.MayRefuseSleep = false
-	h.want(as(e, asleep))
-	h.awaitLog("GET /v1/loads", 2)
-	h.poke(s, "/end")
-	unittest.Equal(t, "port", h.await("m", at(asleep)).Port, s.Port)
-}
-
 func TestUnresponsiveEngineIsStoppedOnlyWithoutRequests(t *testing.T) {
 	h, e := newHarness(t, Options{pingTimeout: time.Millisecond}), mock("sglang", "m", "MOCK_FAULT=slow steps")
 	s := h.move(e, awake)
 	e.PauseChecks = passedPause(s)
 	h.poke(s, "/begin")
-	e.Busy, e.MayRefuseSleep = true, true
+	e.Busy = true
 	h.want(as(e, asleep))
 	s = h.await("m", func(s protocol.Status) bool { return s.SleepRefused || at(cold)(s) })
 	unittest.Equal(t, "awake", at(awake)(s), true)

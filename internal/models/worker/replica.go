@@ -90,14 +90,7 @@ type attempt struct {
 // are no reason to restart it.
 func (p *processState) satisfies(e protocol.Engine) bool {
 	s := p.spec
-	if s.Launch != "" && e.Launch != "" { // Servers up to 0.5.0 send none.
-		return s.Launch == e.Launch && s.APIKey == e.APIKey && s.Placement == e.Placement && p.servesLoRA(e.LoRA)
-	}
-	startedAs := p.process.command.Args
-	// An engine that has reloaded other weights also matches the command that it was started with.
-	sameCommand := slices.Equal(s.Command, e.Command) ||
-		p.reloaded() && slices.Equal(startedAs[:min(len(e.Command), len(startedAs))], e.Command)
-	return sameCommand && sameProcess(s, e) && s.HealthPath == e.HealthPath && p.servesLoRA(e.LoRA)
+	return s.Launch == e.Launch && s.APIKey == e.APIKey && s.Placement == e.Placement && p.servesLoRA(e.LoRA)
 }
 
 // sameProcess reports whether two engines agree in what is fixed when a process starts, apart from the command.
@@ -105,8 +98,6 @@ func sameProcess(a, b protocol.Engine) bool {
 	return a.Kind == b.Kind && a.APIKey == b.APIKey && a.Dir == b.Dir && slices.Equal(a.Env, b.Env) && a.Placement == b.Placement &&
 		slices.Equal(a.Secrets, b.Secrets) && reflect.DeepEqual(a.RunAs, b.RunAs)
 }
-
-func (p *processState) reloaded() bool { return p.spec.Weights != "" }
 
 // servesLoRA reports whether the engine was started with what these adapters need. Fewer slots are only slower.
 func (p *processState) servesLoRA(lora engine.LoRA) bool {

@@ -298,7 +298,6 @@ func (w *worker) report(out io.Writer) {
 	report := protocol.Report{
 		Revision:        w.want.Revision,
 		ProtocolVersion: protocol.Version,
-		RecoversStarts:  true,
 		ExitDeadline:    w.exitDeadline,
 		Term:            w.term.id,
 		FakeGPUs:        w.o.FakeGPUs,

@@ -80,9 +80,8 @@ func restamp(ctx context.Context, c catalog.Captured, timeout time.Duration) (ca
 }
 
 // checkRestorable fails if a file of which the revision has no usable copy is gone or different. A revision that is
-// served anyway may have different weights, since a return to it only drops a failed change. oldWorker is the task of a
-// worker that would ignore the copies, or 0.
-func checkRestorable(ctx context.Context, c catalog.Captured, isServed bool, oldWorker uint64) error {
+// served anyway may have different weights, since a return to it only drops a failed change.
+func checkRestorable(ctx context.Context, c catalog.Captured, isServed bool) error {
 	now, responds := restamp(ctx, c, filesTimeout)
 	if !responds {
 		return errReading
@@ -91,10 +90,6 @@ func checkRestorable(ctx context.Context, c catalog.Captured, isServed bool, old
 		switch {
 		case !filepath.IsAbs(path):
 		case slices.ContainsFunc(c.Texts, func(t engine.Text) bool { return t.Path == path }):
-			if oldWorker != 0 && now[path] != c.Stamps[path] {
-				return fmt.Errorf("%s has changed since then, and the worker in task %d is of an earlier release, which cannot run the kept copy: "+
-					"restore the file, or replace that worker with gpupool gpus drain GPU --wait, followed by uncordon", path, oldWorker)
-			}
 		case now[path] == "":
 			return fmt.Errorf("%s is gone: restore it, or choose another revision from gpupool models history", path)
 		case now[path] != c.Stamps[path] && !isServed:

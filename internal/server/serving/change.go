@@ -131,7 +131,7 @@ func (s *Serving) restore(ctx context.Context, old *catalog.Model, def catalog.M
 		return def, err
 	}
 	isServed := number == old.Served().History.Latest().Number
-	if err := checkRestorable(ctx, s.withoutDownloads(def.Definition), isServed, s.endpoint.WorkerIgnoringTexts(def.Name)); err != nil {
+	if err := checkRestorable(ctx, s.withoutDownloads(def.Definition), isServed); err != nil {
 		return def, work.Conflictf("model %s cannot return to revision %d: %s", def.Name, number, err)
 	}
 	if def.Revision != "" && def.Base == "" {

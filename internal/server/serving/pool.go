@@ -1,9 +1,7 @@
 package serving
 
 import (
-	"cmp"
 	"context"
-	"encoding/json"
 	"fmt"
 	"math"
 	"os"
@@ -113,10 +111,10 @@ func (p *workerPool) Tasks() (all []endpoint.Task, changed <-chan struct{}) {
 		}
 		task := endpoint.Task{
 			ID:       runner.ID{Task: uint64(w.ID), Epoch: w.ProcessEpoch},
+			Class:    w.Spec.Labels[classLabel], // If no model has it any more, the worker is released.
 			Running:  w.State == work.StateRunning,
 			Starting: w.HoldsResources,
 		}
-		p.classify(&task, w.Spec)
 		locate(&task, w)
 		task.SubmittedFor, _ = strconv.Atoi(w.Spec.Labels[protocolLabel]) // It is 0 without the label.
 		task.NodeLost = task.Running && p.opts.Pods != nil && p.opts.Pods.IsUnreachable(task.Host)
@@ -139,20 +137,6 @@ func (p *workerPool) Tasks() (all []endpoint.Task, changed <-chan struct{}) {
 	return all, p.changed
 }
 
-// classify fills in a worker's class from its label. A worker that release 0.4.0 or earlier started also has its engines'
-// secrets and user in that label, so the class can encode to a different string than the label.
-func (p *workerPool) classify(t *endpoint.Task, s *work.Spec) {
-	var c endpoint.Class
-	_ = json.Unmarshal([]byte(s.Labels[classLabel]), &c) // A bad label gives a class that no model uses, so the worker is released.
-	c, t.RunAs = p.opts.sharedClass(c)
-	t.Class = c.String()
-	t.Secrets = s.Secrets
-	// A worker of such an earlier release can run only engines that have its secrets and its user.
-	t.NoEngineIsolation = t.Class != s.Labels[classLabel] || len(s.Secrets) > 0
-	c.Template = cmp.Or(c.Template, p.opts.templateDigest()) // Releases up to 0.5.0 did not record it.
-	t.Class = c.String()
-}
-
 // locate fills in where a worker runs, and how much GPU memory it has there.
 func locate(t *endpoint.Task, w query.Worker) {
 	t.Host = w.Part.Host
@@ -173,7 +157,7 @@ func locate(t *endpoint.Task, w query.Worker) {
 // spec returns the task spec of a worker.
 func (p *workerPool) spec(c endpoint.Submission) work.Spec {
 	s := control.WorkerSpec(c.Pool, c.Request, p.opts.WorkerCommand)
-	s.Secrets, s.User = c.Secrets, c.User
+	s.User = c.User
 	if c.AnyUser && p.opts.Machine.DefaultUser != nil { // Without a default user, the task runs as root anyway.
 		s.User = &work.User{Name: "root"}
 	}
@@ -217,8 +201,8 @@ func (p *workerPool) Submit(ctx context.Context, c endpoint.Submission) error {
 }
 
 // Cancel implements endpoint.Pool.
-func (p *workerPool) Cancel(ctx context.Context, id work.TaskID) error {
-	_, err := p.opts.Loop.Apply(ctx, engine.Cancel{Task: id, By: "the model endpoint, which no longer needs it"})
+func (p *workerPool) Cancel(ctx context.Context, id work.TaskID, why string) error {
+	_, err := p.opts.Loop.Apply(ctx, engine.Cancel{Task: id, By: "the model endpoint, " + why})
 	return err
 }
 

@@ -38,26 +38,13 @@ func TestWhichUsersShareWorkers(t *testing.T) {
 	}
 }
 
-func TestWorkersOfEarlierReleasesGetThePresentClass(t *testing.T) {
+func TestSharedWorkerIsRoot(t *testing.T) {
 	p := newPool(Options{Machine: Machine{SwitchesUsers: true, DefaultUser: &people.Account{User: work.User{UID: 54321}}}})
 	class, _ := p.opts.sharedClass(endpoint.Class{Pool: "p", Request: work.Request{GPUs: 1}})
-	var task endpoint.Task
-	for old, uid := range map[string]uint32{
-		`{"pool":"p","request":{"gpus":1}}`: 54321,
-		`{"pool":"p","request":{"gpus":1},"secrets":["S"],"user":{"name":"ann","uid":54322,"gid":1}}`: 54322,
-	} {
-		var spec work.Spec
-		spec.Labels = map[string]string{classLabel: old}
-		p.classify(&task, &spec)
-		if task.Class != class.String() || !task.NoEngineIsolation || task.RunAs.UID != uid {
-			t.Errorf("%s: got %+v", old, task)
-		}
-	}
 	spec := p.spec(endpoint.Submission{Class: class})
-	p.classify(&task, &spec)
-	if task.Class != class.String() || task.NoEngineIsolation || spec.User.UID != 0 {
-		t.Errorf("a new worker: got %+v, run by %+v", task, spec.User)
-	}
+	unittest.Equal(t, "user", spec.User.UID, 0)
+	// Running workers have this label. If it changed, an upgrade of the server would release them all.
+	unittest.Equal(t, "class", spec.Labels[classLabel], `{"pool":"p","request":{"gpus":1},"any_user":true}`)
 }
 
 // cannedLogs gives every program the same standard error.
@@ -110,7 +97,7 @@ func TestRunningWorker(t *testing.T) {
 		unittest.Equal(t, "worker and task", append(first.Workers, first.Task), []work.TaskID{1, queued})
 
 		_, changed := s.pool.Tasks()
-		must(t, s.pool.Cancel(t.Context(), 1))
+		must(t, s.pool.Cancel(t.Context(), 1, "for a test"))
 		time.Sleep(time.Minute)
 		select {
 		case <-changed:

@@ -112,13 +112,12 @@ func TestUndoDropsAFailedChangeDespiteModifiedWeights(t *testing.T) {
 	unittest.Equal(t, "served", s.described("m").Launch, worked)
 }
 
-func TestOldWorkerCannotRestoreAnEditedText(t *testing.T) {
+func TestEditedTextIsRestoredFromItsCopy(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "vllm.yaml")
 	must(t, os.WriteFile(file, []byte("seed: 1"), 0o600))
 	def := servingWith(t, vllmModel(t, "m", modelfiletest.Tiny(), "--config", file)).store.all()[0]
-	must(t, checkRestorable(t.Context(), def.Captured, false, 7))
-	must(t, os.WriteFile(file, []byte("seed: 2"), 0o600))
-	unittest.Contains(t, "edited", checkRestorable(t.Context(), def.Captured, false, 7), "task 7 is of an earlier release")
+	must(t, os.WriteFile(file, []byte("seed: 22"), 0o600))
+	must(t, checkRestorable(t.Context(), def.Captured, false))
 }
 
 func TestUnpreparedSourceNamesItsMissingSecret(t *testing.T) {

@@ -19,7 +19,7 @@ import (
 )
 
 // taskFileUses lists what unfinished tasks name in Hugging Face's caches. Such a use has no revision, and the task in place
-// of a model, so that the clients of earlier releases spare its files too. Of tasks that name the same, it lists the first.
+// of a model. Of tasks that name the same, it lists the first.
 func (o *Options) taskFileUses(tasks []query.TaskStatus, paths *pathSearch) (uses []apitype.ModelFileUse) {
 	search, seen := taskSearch{paths, o.Machine.Secrets, map[string]bool{}}, map[string]bool{}
 	for _, t := range tasks {

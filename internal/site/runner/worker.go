@@ -11,7 +11,7 @@ import (
 const HostMiBPerGPUEnvPrefix = "GPUPOOL_HOST_MIB_PER_GPU="
 
 // ChannelPort is the pseudo-port of TaskAccess.Dial that connects to a model worker's standard input and output, past
-// its log. Shims and pods of release 0.5.0 and earlier refuse it.
+// its log.
 const ChannelPort = -1
 
 // Channel copies a worker's standard output to the server that dialled ChannelPort last. The zero value is ready.

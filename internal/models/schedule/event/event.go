@@ -48,8 +48,6 @@ type (
 		// AlsoClasses names the classes that differ from Class only in accepting fewer kinds of GPUs, including its own.
 		AlsoClasses []string
 
-		// OnlyModels restricts a worker of an earlier release to the models that it was started for; nil means any.
-		OnlyModels []string
 		// Cordoned says that it is being emptied; see evacuate.
 		Cordoned bool
 		// Obsolete says that it is cordoned only as a precaution, for which no request may wait: it is of an earlier
@@ -72,8 +70,7 @@ type (
 		BesideOthers   bool    // other programs use its GPUs too, so engines take no spare memory
 		BesideJobs     bool    // the rest of its GPU is promised to jobs, and no hardware keeps engines out of that
 
-		Fake            bool // its GPUs are emulated: any engine can be paused, and then holds no GPU memory
-		CanSuspendStart bool // it can suspend a start
+		Fake bool // its GPUs are emulated: any engine can be paused, and then holds no GPU memory
 
 		Engines   []EngineObserved   // on a new worker, the engines that an earlier scheduler left there
 		Inherited []InheritedRequest // their open requests

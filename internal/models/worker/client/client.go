@@ -125,7 +125,7 @@ func (c *Conn) retry(ctx context.Context, f func() error) {
 }
 
 // session exchanges messages until the connection fails. The worker's channel needs neither a disk nor the Kubernetes
-// API. If the worker's input can be reached and its channel cannot, it has none, and its reports are read from its log.
+// API. If only the worker's input can be reached, as for a pod behind a firewall, its reports are read from its log.
 func (c *Conn) session(ctx context.Context) error {
 	in, err := c.programs.Input(ctx, c.id)
 	if err != nil {

@@ -9,10 +9,9 @@
 // A client that connects begins with an empty line, which ends any half-written line and asks for a
 // report. After ten minutes without a client the shim ends the input, and the worker exits.
 //
-// Workers outlive server upgrades and are copied into images, so each side must understand every release
-// that has a worker: 0.2.0 (version 0), 0.3.0 and 0.4.0 (version 1), 0.5.0 (version 2).
-// Both messages only ever gain fields, including
-// the types that they take from packages engine, schedule and people. The tests pin their encoded form.
+// Workers outlive server upgrades and are copied into images, so a server must understand every worker from
+// OldestVersion on, and a worker the last release's server. That includes the types that the messages take from packages
+// engine, schedule and people. The tests pin their encoded form.
 package protocol
 
 import (
@@ -25,14 +24,13 @@ import (
 	"github.com/gpupool/gpupool/internal/site/people"
 )
 
-// Version is this worker's Report.ProtocolVersion. Workers of version 0 keep one engine awake unless they measured room
-// for more, cannot suspend a start, and support neither adapters nor reloading. Workers of version 1 run every
-// engine on all their GPUs, with their own secrets and Unix user. Those of version 2 know an engine in a container
-// or a script only as kind "command", and check no sleep. Those of version 3 (0.6.0) ignore Engine.Probe and Engine.Texts.
-// Those of version 4 (0.7.0 to 0.13.0) start engines with less safe defaults.
-//
-// The server replaces each worker of an earlier version, so raise this when a fix must reach running models.
-const Version = 5
+const (
+	// Version is this worker's Report.ProtocolVersion. The server replaces each worker of an earlier version, so raise
+	// this when a fix must reach running models.
+	Version = 5
+	// OldestVersion is that of the last release's workers, which serve until they are replaced. Older ones are stopped.
+	OldestVersion = 4
+)
 
 // DefaultStallTimeout is how long an engine may leave requests without output while it is not computing.
 const DefaultStallTimeout = time.Minute
@@ -135,7 +133,7 @@ type Engine struct {
 	CheckRevision uint64 `json:"check,omitempty"`
 
 	// ToDisk has an awake engine sleep without a copy of its weights. It is sent only for an engine that has reported
-	// Status.CanRestOnDisk, which those of earlier workers never do.
+	// Status.CanRestOnDisk.
 	ToDisk bool `json:"to_disk,omitempty"`
 	NoDisk bool `json:"no_disk,omitempty"` // a worker has reported Status.CannotRestOnDisk for this model
 
@@ -148,7 +146,7 @@ type Engine struct {
 	// TryLoader names the loader for its next wake from disk. It is sent only after Status.CanTryLoader.
 	TryLoader string `json:"try_loader,omitempty"`
 
-	// MayRefuseSleep says that the server acts on Status.SleepRefused, which those of 0.8.0 and earlier do not.
+	// MayRefuseSleep is always set. Workers of version 4 report Status.SleepRefused only then.
 	MayRefuseSleep bool `json:"may_refuse_sleep,omitempty"`
 
 	PauseChecks PauseChecks `json:"pause_checks,omitempty"` // that workers have reported for this revision and kind of GPU
@@ -160,7 +158,7 @@ type Engine struct {
 	ContextLimit int `json:"context_limit,omitempty"` // see engine.Setup; a change does not restart it
 }
 
-// Download says how to get a model's files again. Workers of 0.7.0 and earlier ignore it.
+// Download says how to get a model's files again.
 type Download struct {
 	Path string `json:"path"` // of its weights
 	Job  string `json:"job"`  // the value of prepare.JobVariable, should they be missing
@@ -180,7 +178,7 @@ type ProbeResult struct {
 	Answered bool   `json:"answered,omitempty"`
 	Failure  string `json:"failure,omitempty"`
 
-	// These are found when it starts. Workers of 0.7.0 and earlier report neither.
+	// These are found when it starts.
 	Route         string `json:"route,omitempty"` // on which it answered
 	ContextTokens int    `json:"context_tokens,omitempty"`
 }
@@ -209,8 +207,8 @@ type Report struct {
 	HostMiB     int64 `json:"main_mib"`
 	HostFreeMiB int64 `json:"main_free_mib,omitempty"`
 
-	// HostFreeMiB is the lesser of what the machine and the worker's cgroup limit have left. Workers up to 0.12.0 report
-	// none of these three, and one without a limit only the first.
+	// HostFreeMiB is the lesser of what the machine and the worker's cgroup limit have left. A worker without a limit
+	// reports only the first of these three.
 	MachineFreeMiB int64 `json:"machine_free_mib,omitempty"`
 	LimitFreeMiB   int64 `json:"limit_free_mib,omitempty"`
 	LimitMiB       int64 `json:"limit_mib,omitempty"` // HostMiB and a margin
@@ -229,11 +227,7 @@ type Report struct {
 	// DeviceMiB is GPUMiB for each device, if there are several.
 	DeviceMiB []int64 `json:"device_mib,omitempty"`
 
-	Term string `json:"term,omitempty"` // the last DesiredState.Term; workers up to 0.6.0 report none
-
-	// RecoversStarts says that it follows Engine.Fallbacks and Engine.ContextLimit. A new Version would have the server
-	// replace the workers that do not, and so restart their engines.
-	RecoversStarts bool `json:"recovers_starts,omitempty"`
+	Term string `json:"term,omitempty"` // the last DesiredState.Term
 }
 
 // Usage is the load of an awake engine. It changes every second, so it has a short line of its own: a Report each time

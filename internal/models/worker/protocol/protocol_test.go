@@ -83,8 +83,7 @@ const fallback = `{"backend":"b","toolchain":"t","version":"v"}`
 // Or those with which a start recovers.
 var (
 	wantWithRemedies   = strings.Replace(wantWithPauses, pauseCheck+`]`, pauseCheck+`],"bos":"b","fallbacks":[`+fallback+`],"context_limit":1`, 1)
-	reportWithRemedies = strings.Replace(strings.TrimSuffix(reportWithPauses, "}")+`,"recovers_starts":true}`,
-		pauseCheck, pauseCheck+`,"backend":"b","fallback":`+fallback+`,"fit_tokens":1`, 1)
+	reportWithRemedies = strings.Replace(reportWithPauses, pauseCheck, pauseCheck+`,"backend":"b","fallback":`+fallback+`,"fit_tokens":1`, 1)
 )
 
 // Or those that tell a limit's free memory from the machine's.
