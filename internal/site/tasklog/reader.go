@@ -145,7 +145,6 @@ func (r *reader) openNext() (bool, error) {
 	if err != nil || len(all) == 0 {
 		return false, err
 	}
-	r.alignLegacySegments(all)
 	// Find the last segment that begins at or before the offset, or else the oldest one.
 	i := len(all) - 1
 	for i > 0 && all[i].begin > r.offset {

@@ -25,8 +25,8 @@ const fileSpare = ".spare"
 // segment is one file of output. The file at stderrRangesPath lists the byte ranges that are standard error.
 type segment struct {
 	path, stderrRangesPath string
-	begin                  int64       // the offset of its first byte
-	legacyInfo             fs.FileInfo // set only for a file in the format of release 0.1.0
+	begin                  int64 // the offset of its first byte
+	isLegacy               bool  // it is in the format of release 0.1.0
 }
 
 func segmentAt(dir string, offset int64) segment {
@@ -101,28 +101,9 @@ func legacySegments(dir string, entries []fs.DirEntry) (parts []segment) {
 	at := int64(0)
 	for _, name := range append(names, fileLog) {
 		if info, err := os.Stat(filepath.Join(dir, name)); err == nil {
-			parts = append(parts, segment{path: filepath.Join(dir, name), begin: at, legacyInfo: info})
+			parts = append(parts, segment{path: filepath.Join(dir, name), begin: at, isLegacy: true})
 			at += info.Size()
 		}
 	}
 	return parts
-}
-
-// alignLegacySegments keeps the reader's position valid in a 0.1.0 log, where deleting an old file changes the computed
-// offsets of the rest. It shifts the segments so that the reader's open file keeps its offset.
-func (r *reader) alignLegacySegments(parts []segment) {
-	if r.file == nil || parts[0].legacyInfo == nil {
-		return
-	}
-	open, err := r.file.Stat()
-	if err != nil {
-		return
-	}
-	shift := r.begin + open.Size() // If the open file was deleted too, continue with the oldest remaining one.
-	if i := slices.IndexFunc(parts, func(p segment) bool { return os.SameFile(p.legacyInfo, open) }); i >= 0 {
-		shift = r.begin - parts[i].begin
-	}
-	for i := range parts {
-		parts[i].begin += shift
-	}
 }

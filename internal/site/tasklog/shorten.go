@@ -68,7 +68,7 @@ func shorten(expendable []segment, enough func() bool) (err error) {
 // leaves short segments. The newest is never listed, since a writer may have it open.
 func middle(dir string, segmentSize int64, endSegments int) []segment {
 	all, _ := segments(dir) // What cannot be listed cannot be deleted either.
-	if len(all) == 0 || all[0].legacyInfo != nil {
+	if len(all) == 0 || all[0].isLegacy {
 		return nil
 	}
 	first, last := 0, len(all)-1

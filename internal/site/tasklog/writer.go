@@ -1,6 +1,6 @@
 // Package tasklog stores a task member's standard output and standard error in the order of writing, in segments of
 // bounded size. The file log-N begins with byte N of the output, and err-N lists the ranges of it that are standard
-// error. Readers also accept the format of release 0.1.0, because tasks keep running across an upgrade.
+// error. Readers also accept the finished logs that release 0.1.0 stored.
 //
 // The log of a local process is written by its shim (supervisor process), and the log of a pod by the server (see
 // Archive). The server reads both. Both run as the server's user, so a task's user cannot open these files.

@@ -25,9 +25,6 @@ func (r *Runner) call(ctx context.Context, id runner.ID, req protocol.Request) (
 		if st, known, statusErr := r.status(id); statusErr != nil || !known || st.State == runner.Exited {
 			break
 		}
-		if hasFormat1Shim(dir) {
-			return nil, errFormat1Shim
-		}
 		time.Sleep(pollInterval)
 		socket, err = dir.Dial(ctx)
 	}
@@ -76,8 +73,7 @@ func subscribe(ctx context.Context, dir protocol.Dir, op string) *subscription {
 	return n
 }
 
-// pollInterval is how often a member is checked while its shim has no socket, because the shim is starting, is exiting,
-// or is from release 0.1.0.
+// pollInterval is how often a member is checked while its shim has no socket, because the shim is starting or exiting.
 const pollInterval = 20 * time.Millisecond
 
 // wait returns after a notification or the shim's exit. Without a connection, it returns after pollInterval.
@@ -237,15 +233,4 @@ func (r *Runner) Exec(ctx context.Context, id runner.ID, x runner.Exec) (*runner
 // Warn implements runner.Supervisor.
 func (r *Runner) Warn(ctx context.Context, id runner.ID, text string) error {
 	return r.callAndClose(ctx, id, protocol.Request{Op: protocol.OpWarn, Text: text})
-}
-
-// errFormat1Shim refuses a request to a shim of 0.1.0 (data format 1), which has no socket.
-var errFormat1Shim = errors.New("it was started by an earlier release, which cannot exec, attach input, forward ports or pass on signals. " +
-	"It keeps running, and logs and cancel work; gpupool task requeue restarts it under this release")
-
-// hasFormat1Shim reports whether the member runs under a shim of release 0.1.0, which never opens a socket. Later shims
-// open their socket before they write the state file, and their spec has a boot ID.
-func hasFormat1Shim(dir protocol.Dir) bool {
-	var l protocol.Launch
-	return dir.Read(protocol.FileSpec, &l) == nil && l.BootID == "" && dir.Has(protocol.FileState) && !dir.Has(protocol.FileSocket)
 }

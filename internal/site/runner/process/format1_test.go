@@ -8,6 +8,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/site/runner"
 	"github.com/gpupool/gpupool/internal/site/shim/protocol"
+	"github.com/gpupool/gpupool/internal/site/unittest"
 )
 
 // format1Member lays out a running member as a shim of data format 1 does, and holds its lock.
@@ -41,37 +42,15 @@ func TestFormat1Logs(t *testing.T) {
 	}
 }
 
-// A follower loses and repeats nothing while the shim rotates and deletes files.
-func TestFormat1Rotation(t *testing.T) {
-	const first, second, third = "log-2026-12-01T08-00-00.000", "log-2026-12-01T09-00-00.000", "log-2026-12-01T10-00-00.000"
-	r, id, f := format1Member(t, map[string]string{first: "a long first file\n", "log": "two\n"})
-	log, err := r.Logs(t.Context(), id, runner.LogOptions{Follow: true})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer log.Close()
-	expect := func(want string, changes ...error) {
-		t.Helper()
-		got := make([]byte, len(want))
-		_, err := io.ReadFull(log, got)
-		if err = errors.Join(append(changes, err)...); err != nil || string(got) != want {
-			t.Fatalf("got %q, %v, want %q", got, err, want)
-		}
-	}
-	write := func(name, text string) error { return os.WriteFile(f.Path(name), []byte(text), 0o600) }
-	expect("a long first file\ntwo\n")
-	expect("three\n", os.Rename(f.Path("log"), f.Path(second)), os.Remove(f.Path(first)), write("log", "three\n"))
-	expect("four\nfive\n", write(third, "four\n"), os.Remove(f.Path(second)), os.Rename(f.Path("log"), f.Path("deleted")), write("log", "five\n"))
-}
-
-func TestFormat1ShimRefusesAtOnce(t *testing.T) {
-	r, id, _ := format1Member(t, map[string]string{})
-	_, execErr := r.Exec(t.Context(), id, runner.Exec{})
-	_, inputErr := r.Input(t.Context(), id)
-	_, dialErr := r.Dial(t.Context(), id, 80)
-	for _, err := range []error{execErr, inputErr, dialErr, r.Signal(t.Context(), id, "HUP")} {
-		if !errors.Is(err, errFormat1Shim) {
-			t.Errorf("got %v, want %v", err, errFormat1Shim)
-		}
+func TestRunningFormat1ShimKeepsTheServerFromStarting(t *testing.T) {
+	for name, c := range map[string]struct{ file, want string }{
+		"running":            {"log", "tasks [1] were started by release 0.1.0"},
+		"ended":              {protocol.FileExit, ""},
+		"of a later release": {protocol.FileSocket, ""},
+	} {
+		r, _, dir := format1Member(t, map[string]string{c.file: "{}"})
+		r.lostAtStartup = map[protocol.Dir]bool{}
+		unittest.Contains(t, name, r.findLost(), c.want)
+		unittest.Equal(t, name+": is stopped", dir.Has(protocol.FileStop), false)
 	}
 }

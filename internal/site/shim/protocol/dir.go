@@ -2,9 +2,9 @@
 // task: the files in the member's directory, the requests on its socket, and the input of the shim's subcommands. Both
 // sides run as the server's user, which is root on a shared machine.
 //
-// A shim outlives an upgrade, so the server must understand the shims of releases 0.1.0, 0.2.0 and 0.3.0 and the
-// directories that they left. Names and encodings therefore never change, and a new field must be one that an older
-// shim can ignore. A 0.1.0 shim has no socket. TestEncoding checks that the encodings stay the same.
+// A shim outlives any number of upgrades, so the server must understand every shim that has a socket, and the directories
+// that all releases left. Names and encodings therefore never change, and a new field must be one that an older shim can
+// ignore. TestEncoding checks that the encodings stay the same.
 package protocol
 
 import (

@@ -39,7 +39,7 @@ const (
 	OpCloseInput = "close"  // closes the program's standard input
 	OpResize     = "resize" // sets the size of its terminal
 	OpSignal     = "signal" // signals its process group
-	OpWarn       = "warn"   // adds Text to its standard error; since 0.3.0
+	OpWarn       = "warn"   // adds Text to its standard error
 	OpExec       = "exec"   // runs another command in the member; a second Response has its exit
 	OpDial       = "dial"   // connects to a TCP port on which the member listens
 )
