@@ -209,8 +209,8 @@ func (c *Cluster) canList(ctx context.Context, client *rest.RESTClient, resource
 	return c.checkListable(ctx, client, resource) == nil
 }
 
-// checkListable returns an error if the cluster lacks a resource, or if the server may not list it, as under the RBAC
-// rules of an older gpupool release. Any other failure is inconclusive, so the result is nil.
+// checkListable returns an error if the cluster lacks a resource, or if the server may not list it. Any other
+// failure is inconclusive, so the result is nil.
 func (c *Cluster) checkListable(ctx context.Context, client *rest.RESTClient, resource string) (unlistable error) {
 	list := func(restClient *rest.RESTClient, name string) error {
 		return restClient.Get().Resource(name).Param("limit", "1").Do(ctx).Error()

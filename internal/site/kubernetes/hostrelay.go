@@ -34,7 +34,7 @@ func (c *Cluster) dialHostRelay(ctx context.Context, id runner.ID, pod *corev1.P
 		}
 		defer s.Close()
 		var number uint16
-		_, _ = fmt.Fscan(s.Out, &number) // A node with an earlier release has no file, and the dial fails.
+		_, _ = fmt.Fscan(s.Out, &number) // Without the file, the dial fails.
 		address = net.JoinHostPort(c.nodes.NodeAddress(pod.Spec.NodeName), fmt.Sprint(number))
 	}
 	conn, err := relay.Dial(ctx, fmt.Sprint(address), c.relayToken(pod.Name), port)

@@ -13,6 +13,7 @@ import (
 
 	corev1 "k8s.io/api/core/v1"
 
+	"github.com/gpupool/gpupool/internal/site/kubernetes/kubeapi"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
@@ -100,8 +101,10 @@ func (c *Cluster) whyPending(ctx context.Context, p *corev1.Pod) (why string, ho
 		return w.Reason + ": " + w.Message, true
 	}
 	var events corev1.EventList
-	// The role of an earlier release may not list events.
-	_ = c.api.Get().Namespace(p.Namespace).Resource("events").Param("fieldSelector", "involvedObject.uid="+string(p.UID)).Do(ctx).Into(&events)
+	err := c.api.Get().Namespace(p.Namespace).Resource("events").Param("fieldSelector", "involvedObject.uid="+string(p.UID)).Do(ctx).Into(&events)
+	if kubeapi.HasStatus(err, http.StatusForbidden) {
+		return cmp.Or(podinfo.SchedulingFailure(p).Message, "its events cannot be read: apply rights.yaml"), false
+	}
 	var last corev1.Event
 	for _, e := range events.Items {
 		if !e.LastTimestamp.Before(&last.LastTimestamp) {

@@ -131,8 +131,7 @@ func (c *Cluster) createPod(ctx context.Context, s runner.Spec, secret map[strin
 	return pod, nil
 }
 
-// submitPod creates a pod. If Pod Security admission rejects it, it may try again without root. It does
-// without the PriorityClass that the manifests of earlier releases lack.
+// submitPod creates a pod. If Pod Security admission rejects it, it may try again without root.
 func (c *Cluster) submitPod(ctx context.Context, want *corev1.Pod, mayRestrict bool) (pod *corev1.Pod, err error) {
 	err = kubeapi.Retry(ctx, func() error {
 		pod, err = c.api.CreatePod(ctx, want)
@@ -142,9 +141,7 @@ func (c *Cluster) submitPod(ctx context.Context, want *corev1.Pod, mayRestrict b
 		return pod, nil
 	}
 	if want.Spec.PriorityClassName == workerPriorityClass && strings.Contains(err.Error(), "no PriorityClass with name") {
-		c.opts.Log.Warn("a model worker has no priority, so other pods may preempt it: apply rights.yaml", "err", err)
-		want.Spec.PriorityClassName = ""
-		return c.submitPod(ctx, want, mayRestrict)
+		return nil, fmt.Errorf("the cluster rejected its pod: %w: apply rights.yaml", err)
 	}
 	if mayRestrict && strings.Contains(err.Error(), "violates PodSecurity") { // That error has no reason of its own.
 		restrict(want)

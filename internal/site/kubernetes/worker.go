@@ -241,7 +241,7 @@ func (c *Cluster) dialRelay(ctx context.Context, pod *corev1.Pod, port int) (net
 	token := c.relayToken(pod.Name)
 	// A pod that expects another token can never be reached, so it is deleted.
 	if pod.Annotations[annotationRelay] != relay.Hash(token) {
-		return nil, errors.Join(errors.New("the worker's pod was created with another secret, or by release 0.4.0 or earlier"),
+		return nil, errors.Join(errors.New("the worker's pod was created with another secret"),
 			c.api.DeletePod(ctx, pod, corev1.DefaultTerminationGracePeriodSeconds))
 	}
 	if pod.Status.PodIP == "" {

@@ -92,7 +92,10 @@ func (in *Intake) resolveClasses(ctx context.Context, requests []resourcev1.Devi
 		}
 		var x resourcev1.DeviceClass
 		err := in.API.DRA.Get().Resource("deviceclasses").Name(*class).Do(ctx).Into(&x)
-		if err != nil && !apierrors.IsForbidden(err) { // An older release's RBAC rules do not allow this read.
+		if apierrors.IsForbidden(err) {
+			err = fmt.Errorf("%w: apply rights.yaml", err)
+		}
+		if err != nil {
 			errs = append(errs, fmt.Errorf("DeviceClass %s: %w", *class, err))
 		}
 		all := slices.Concat(x.Spec.Selectors, *selectors)

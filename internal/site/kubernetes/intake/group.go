@@ -133,27 +133,6 @@ func schedulingAnnotations() []string {
 	}
 }
 
-// legacyGroupName returns the name that earlier releases gave a pod's group, if a task from the journal still waits
-// for the pod under it. That task keeps its queue position through an upgrade.
-func (in *Intake) legacyGroupName(w workload.Workload, p *corev1.Pod) string {
-	name := string(w.UID) + " " + podinfo.RequestKey(p) + " " + w.Path
-	slots := 0
-	g := in.groups[name]
-	if g == nil {
-		return ""
-	}
-	for _, k := range g.tasks {
-		fromJournal := k.submitted.IsZero()
-		if _, vacant := in.Pods.UnfinishedMembers(k.TaskPods); vacant && fromJournal && k.Queued && k.Members == w.Gang.Size {
-			slots += k.Members
-		}
-	}
-	if len(g.unassigned) >= slots { // Those tasks have enough pods waiting already.
-		return ""
-	}
-	return name
-}
-
 // workloadOf returns a pod's workload. Owners that were cached before since are read again.
 func (in *Intake) workloadOf(ctx context.Context, p *corev1.Pod, since time.Time) (workload.Workload, error) {
 	w, err := in.Owners.WorkloadOf(ctx, p, since)
@@ -213,14 +192,10 @@ func (in *Intake) assignGroup(ctx context.Context, p *corev1.Pod) string {
 		in.ensureRerun(ctx, p) //nolint:errcheck // syncReruns tries again.
 	}
 
-	name := in.legacyGroupName(w, p)
 	if p.Spec.NodeName != "" { // It runs already, so it waits for no other pod.
 		w.Gang.Staggered = false
-		name = "" // It does not join a queued task from an earlier release either.
 	}
-	if name == "" {
-		name = groupName(w, p)
-	}
+	name := groupName(w, p)
 
 	g := in.group(name)
 	g.Workload = w

@@ -37,15 +37,23 @@ func TestRun(t *testing.T) {
 		f.expect("submit 2 pods")
 	})
 	scenario(t, "a recovered task keeps its queue position", job(1), func(f *fixture) {
-		const name = "owner 1 /apis/batch/v1/namespaces/team/jobs/owner" // Earlier releases left the priority out.
+		const name = "owner 1 /apis/batch/v1/namespaces/team/jobs/owner"
 		f.queue.tasks = []site.Adopted{{Task: 1, Name: name, Members: 1, Queued: true, Request: work.Request{GPUs: 1, Members: 1}}}
 		f.Pods.Restore(f.queue.tasks)
-		f.Pods.Observe(f.pod("a").Gated().Annotation(podinfo.AnnotationPriority, "low").Pod, false)
+		f.Pods.Observe(f.pod("a").Gated().Pod, false)
 		f.MaxScaleUpGPUs = 1
 		f.runFor(resyncEvery)
 		f.expect("hold false")
 		f.expectWrites(strings.Repeat("PATCH serviceaccounts/gpupool, ", 5) + "POST events, POST events, " +
 			strings.Repeat("PATCH serviceaccounts/gpupool, ", 2) + "POST pods, PATCH pods/gpupool-room-a/status")
+	})
+	scenario(t, "a pod whose recovered task has another name is queued again", job(1), func(f *fixture) {
+		const name = "owner 1 /apis/batch/v1/namespaces/team/jobs/owner" // It lacks the digest of the priority.
+		f.queue.tasks = []site.Adopted{{Task: 7, Name: name, Members: 1, Queued: true, Request: work.Request{GPUs: 1, Members: 1}}}
+		f.Pods.Restore(f.queue.tasks)
+		f.Pods.Observe(f.pod("a").Gated().Annotation(podinfo.AnnotationPriority, "low").Pod, false)
+		f.runFor(time.Hour)
+		f.expect("submit 1 pods", "hold true", "cancel")
 	})
 }
 

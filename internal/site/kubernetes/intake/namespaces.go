@@ -94,7 +94,7 @@ func (in *Intake) cancelKeepingPods(ctx context.Context, task *podTask, running 
 	in.q.Cancel(ctx, task.Task) //nolint:errcheck // The next resync tries again.
 }
 
-// list decodes the collection at path. It returns false if that fails, as under the RBAC rules of an older release.
+// list decodes the collection at path. It returns false if that fails.
 func (in *Intake) list(ctx context.Context, path string, into any) bool {
 	ctx, cancel := context.WithTimeout(ctx, resyncEvery)
 	defer cancel()

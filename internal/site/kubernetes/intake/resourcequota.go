@@ -39,7 +39,7 @@ func (in *Intake) refreshRooms(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, resyncEvery)
 	defer cancel()
 	rooms, err := in.API.ListRooms(ctx, "")
-	if err != nil { // The RBAC rules of an older release refuse it, and then no quota is known.
+	if err != nil { // The last listing is better than none.
 		rooms = in.rooms.byNamespace
 	}
 	in.rooms = roomState{byNamespace: rooms, readAt: began, took: time.Since(began)}

@@ -7,7 +7,7 @@
 // only the token's hash, so reading its spec gives no access. Each connection costs two goroutines in the worker.
 //
 // Dial runs in the server, and Serve in the worker, as the user of the worker's pod. Pods outlive an upgrade of the
-// server, so the handshake must not change. Worker pods of release 0.4.0 are the exception: they end with their server.
+// server, so the handshake must not change.
 package relay
 
 import (

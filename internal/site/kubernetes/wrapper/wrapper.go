@@ -15,7 +15,7 @@
 // user.
 //
 // Pods outlive an upgrade of the server, and their logs keep the script's replies. LineAttached, LineStarting and
-// Annotation must therefore keep the values that they have had since release 0.3.0.
+// Annotation must therefore keep their values.
 package wrapper
 
 import (
