@@ -21,7 +21,7 @@
 //
 // # Compatibility
 //
-// Releases add to this API and remove nothing. The exception is the results of the Work methods in
-// apitype, which are the scheduler's internal types. Use only their error, to validate a request
-// before sending it.
+// A program that uses the previous release's API keeps working, or the changelog has an upgrade
+// step. Upgrade the server before its clients. The results of the Work methods in apitype are the
+// scheduler's internal types: use only their error, to validate a request before sending it.
 package client

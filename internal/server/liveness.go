@@ -6,7 +6,7 @@ import (
 )
 
 // withLiveness makes /healthz?loop wait for an iteration of the event loop, so that the probe times out if the loop is
-// stuck. Earlier releases ignore the query, so their images pass the same probe.
+// stuck.
 func withLiveness(next http.Handler, alive func(context.Context) error) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.RequestURI == "/healthz?loop" && alive(r.Context()) != nil {

@@ -98,7 +98,7 @@ func (f *watermarkFile) write(w watermark) error {
 		w.records.seq, hex.EncodeToString([]byte(w.records.chain)), w.files.seq, hex.EncodeToString([]byte(w.files.chain)),
 	})
 	b = fmt.Appendf(nil, "%-*s\n", watermarkBytes-1, b)
-	// The file is opened each time, because servers up to 0.6.0 replace it, and without padding.
+	// Only a file of the full size can be overwritten in place without a torn write or a new block.
 	if info, err := os.Stat(f.path); err != nil || info.Size() != watermarkBytes {
 		return fsutil.WriteFile(f.path, b, 0o600)
 	}

@@ -6,7 +6,7 @@
 // This is the command line of NVIDIA's cuda-checkpoint, so the setting elastic.gpu_checkpoint can select that tool
 // instead of our own (package cudahelper). Only ours has --probe and --held-mib. The command runs as the server's user.
 //
-// Do not change this protocol. NVIDIA's tool defines it, and servers since 0.2.0 run the helper from their own
+// Do not change this protocol. NVIDIA's tool defines it, and servers run the helper from their own
 // executable's path, so after an upgrade an old server may call a new helper. A checkpointed process also outlives an
 // upgrade, but the GPU driver keeps its state, so a later release only has to query it.
 package protocol

@@ -207,7 +207,6 @@ func (d *Driver) claimGPUs(ctx context.Context) error {
 				d.destroyIdleInstances(ctx, c)
 			}
 			d.readInitialState(ctx, c) //nolint:errcheck // Observe tries again, and reports it
-			c.Claimed = true
 		}
 		d.logClaim(c)
 	}

@@ -89,7 +89,6 @@ type gpuRecord struct {
 	UUID             string    `json:"uuid"`
 	Name             string    `json:"name"`
 	PCI              string    `json:"pci,omitempty"` // where it was last seen
-	Claimed          bool      `json:"given"`         // gpupool has used it; only earlier releases read this
 	Model            gpu.Model `json:"model"`
 	GeometryFromNVML bool      `json:"settled"` // the MIG geometry comes from NVML, not from the built-in table
 }

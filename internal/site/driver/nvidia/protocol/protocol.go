@@ -4,9 +4,7 @@
 //
 // No message is stored, and a helper ends with the server that started it. But a server restarts a
 // crashed helper from the path of its own binary, which a package upgrade may have replaced
-// meanwhile. The helper must therefore serve the requests of 0.3.0 and every later release: add
-// operations and fields, and never rename one or change its meaning. Release 0.1.0 had no helper,
-// and 0.2.0 does not set Request.MIG for OpState, so it sees no MIG state until it is restarted.
+// meanwhile. The helper must therefore serve the requests of the last release too.
 package protocol
 
 import (
