@@ -73,13 +73,11 @@ func writeBackup(ctx context.Context, o admin.JournalOptions, r admin.JournalRep
 }
 
 func exportOf(ctx context.Context, j journal.Journal) ([]byte, error) {
-	var b bytes.Buffer
-	err := retryRead(func() error {
-		b.Reset()
+	return retryRead(ctx, func() ([]byte, error) {
+		var b bytes.Buffer
 		_, err := portable.Export(ctx, j, &b, nil)
-		return err
+		return b.Bytes(), err
 	})
-	return b.Bytes(), err
 }
 
 // restoreBackup implements gpupool restore. Nothing changes until the archive has been checked.

@@ -12,6 +12,8 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/cenkalti/backoff/v5"
+
 	"github.com/gpupool/gpupool/internal/cli/admin"
 	"github.com/gpupool/gpupool/internal/fsutil"
 	"github.com/gpupool/gpupool/internal/journal"
@@ -69,11 +71,12 @@ func Run(ctx context.Context, o admin.JournalOptions) (r admin.JournalReport, er
 func journalAction(ctx context.Context, o admin.JournalOptions, r admin.JournalReport, j journal.Journal) (_ admin.JournalReport, err error) {
 	switch o.Operation {
 	case admin.JournalExport:
-		err = retryRead(func() error {
-			return writePrivateFile(o.File, func(w io.Writer) (err error) {
-				r.LastSeq, err = portable.Export(ctx, j, w, func(uint64) { o.Progress(1) })
+		r.LastSeq, err = retryRead(ctx, func() (last uint64, err error) {
+			err = writePrivateFile(o.File, func(w io.Writer) (err error) {
+				last, err = portable.Export(ctx, j, w, func(uint64) { o.Progress(1) })
 				return err
 			})
+			return last, err
 		})
 		return r, err
 	case admin.JournalImport:
@@ -85,10 +88,8 @@ func journalAction(ctx context.Context, o admin.JournalOptions, r admin.JournalR
 		r.LastSeq, err = portable.Import(ctx, from, j, func(uint64) { o.Progress(1) })
 		return r, err
 	case admin.JournalVerify:
-		var x inspect.Summary
-		err = retryRead(func() error {
-			x, err = inspect.Verify(ctx, server.EngineConfig(o.Config), j, o.Progress)
-			return err
+		x, err := retryRead(ctx, func() (inspect.Summary, error) {
+			return inspect.Verify(ctx, server.EngineConfig(o.Config), j, o.Progress)
 		})
 		r.Snapshot = x.Snapshot
 		r.Records = x.Records
@@ -180,14 +181,14 @@ func acquireLeadership(ctx context.Context, j *redis.Journal) error {
 }
 
 // retryRead retries a read, which can fail if a server compacts the journal meanwhile.
-func retryRead(read func() error) (err error) {
-	for range 5 {
-		err = read()
-		if e, ok := errors.AsType[*journal.Error](err); !ok || e.Code != journal.ErrFailed {
-			break
+func retryRead[T any](ctx context.Context, read func() (T, error)) (T, error) {
+	return backoff.Retry(ctx, func() (T, error) {
+		result, err := read()
+		if e, ok := errors.AsType[*journal.Error](err); ok && e.Code == journal.ErrFailed {
+			return result, err
 		}
-	}
-	return err
+		return result, backoff.Permanent(err)
+	}, backoff.WithBackOff(&backoff.ZeroBackOff{}), backoff.WithMaxTries(5), backoff.WithMaxElapsedTime(0))
 }
 
 // writePrivateFile atomically writes a file that only its owner can read.

@@ -5,6 +5,7 @@ package client
 import (
 	"bufio"
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/json"
@@ -17,6 +18,8 @@ import (
 	"strconv"
 	"sync"
 	"time"
+
+	"github.com/cenkalti/backoff/v5"
 
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 	"github.com/gpupool/gpupool/internal/site/runner"
@@ -113,15 +116,11 @@ const reconnectPause = time.Second
 
 // retry calls f until ctx ends.
 func (c *Conn) retry(ctx context.Context, f func() error) {
-	for ctx.Err() == nil {
-		if err := f(); ctx.Err() == nil && err != nil {
+	_, _ = backoff.Retry(ctx, func() (struct{}, error) { return struct{}{}, cmp.Or(f(), io.EOF) }, // The worker may hang up.
+		backoff.WithBackOff(backoff.NewConstantBackOff(reconnectPause)), backoff.WithMaxElapsedTime(0),
+		backoff.WithNotify(func(err error, _ time.Duration) {
 			c.log.Debug("the connection to a worker failed", "task", c.id.Task, "err", err)
-		}
-		select {
-		case <-ctx.Done():
-		case <-time.After(reconnectPause):
-		}
-	}
+		}))
 }
 
 // session exchanges messages until the connection fails. The worker's channel needs neither a disk nor the Kubernetes
