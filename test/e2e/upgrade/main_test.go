@@ -1,5 +1,5 @@
-// Package upgrade tests the promises of each release: its commands, JSON and routes still work, and its data still
-// opens.
+// Package upgrade tests that what the last release documents still works, that its running work goes on, and that the
+// data of every release opens.
 package upgrade
 
 import (

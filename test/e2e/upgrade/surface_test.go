@@ -102,7 +102,6 @@ func (in *installation) servedSurface(tree string) []string {
 // schema is the part of JSON Schema that names things.
 type schema struct {
 	Ref        string `json:"$ref"`
-	Deprecated bool
 	Type       any
 	Enum       []any
 	Items      *schema
@@ -110,7 +109,7 @@ type schema struct {
 }
 
 func (s *schema) surface(path string) (names []string) {
-	if s == nil || s.Deprecated {
+	if s == nil {
 		return nil
 	}
 	types, several := s.Type.([]any)

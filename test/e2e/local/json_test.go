@@ -1,4 +1,4 @@
-package upgrade
+package local
 
 import (
 	"context"
@@ -15,6 +15,13 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/gpupool/gpupool/internal/cli"
+	"github.com/gpupool/gpupool/internal/cli/admin"
+	"github.com/gpupool/gpupool/internal/cli/cmdenv"
+	"github.com/gpupool/gpupool/internal/cli/lab"
+	"github.com/gpupool/gpupool/internal/cli/ray"
+	"github.com/gpupool/gpupool/internal/cli/report"
+	"github.com/gpupool/gpupool/internal/cli/top"
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 	"github.com/gpupool/gpupool/test/harness"
 )
@@ -74,7 +81,8 @@ func TestEveryCommandSpeaksJSON(t *testing.T) {
 			}
 		}
 	}
-	look(commandTree())
+	root := cli.Root(new(cmdenv.Env), top.Commands, ray.Commands, report.Commands, admin.Host{}.Commands, lab.Commands)
+	look(root)
 	for _, exempt := range []map[string]string{passthroughCommands, untestableCommands} {
 		for name := range exempt {
 			delete(left, name)
@@ -93,7 +101,7 @@ func TestEveryCommandSpeaksJSON(t *testing.T) {
 		if line == "journal" { // a file that a server has open cannot be read
 			s.StopWith(syscall.SIGKILL) // A crash leaves records after the last snapshot.
 		}
-		c, _, err := commandTree().Find(args)
+		c, _, err := root.Find(args)
 		harness.Must(t, err)
 		delete(left, strings.TrimPrefix(c.CommandPath(), "gpupool "))
 		if args[len(args)-1] == "TOKEN" {

@@ -1,4 +1,4 @@
-package upgrade
+package local
 
 import (
 	"debug/buildinfo"
