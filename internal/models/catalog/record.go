@@ -3,9 +3,6 @@ package catalog
 import (
 	"encoding/json"
 	"slices"
-
-	"github.com/gpupool/gpupool/client/apitype"
-	"github.com/gpupool/gpupool/internal/models/revision"
 )
 
 // Decode reads a record of any release. The caller decrypts its key.
@@ -18,13 +15,8 @@ func Decode(raw json.RawMessage) (def Model, err error) {
 		d := &def.History[i].Definition
 		d.ModelSpec.User = d.UserName
 	}
-	if def.History == nil {
-		if def.History, err = migrateHistory(raw); err != nil {
-			return def, err
-		}
-	}
-	if def.Changes == nil {
-		def.Changes = changesOf(def.History)
+	if err := migrate(&def, raw); err != nil {
+		return def, err
 	}
 	for _, c := range def.Changes {
 		if c.Dropped != nil {
@@ -62,38 +54,4 @@ func Encode(def Model) ([]byte, error) {
 		b, err = json.Marshal(def)
 	}
 	return b, err
-}
-
-// migrateHistory numbers the revisions of a record of data format 6 or earlier, which has at most two. All that goes
-// into their launches stays as it is, so that no engine restarts.
-func migrateHistory(raw json.RawMessage) (h History, _ error) {
-	var old struct {
-		Untried  bool   `json:"untried"`
-		Failure  string `json:"failure"`
-		Previous *struct {
-			Definition
-			Spec apitype.ModelSpec `json:"spec"`
-			ID   string            `json:"id"`
-		} `json:"previous"`
-	}
-	if err := json.Unmarshal(raw, &old); err != nil {
-		return nil, err
-	}
-	add := func(d Definition, state revision.State, failure string) {
-		h, _ = h.Propose(0, "", d, func(_, _ Definition) bool { return false })
-		h, _ = h.Mark(h.Latest().Number, state, failure)
-	}
-	if p := old.Previous; p != nil {
-		p.ModelSpec, p.Revision = p.Spec, p.ID
-		var latest Definition
-		_ = json.Unmarshal(raw, &latest) // The caller has decoded it.
-		p.Learned = latest.Learned       // There was one record, which names the launch that it is for.
-		add(p.Definition, revision.Proven, "")
-	}
-	state := revision.Outcome(old.Failure, false)
-	if old.Untried && old.Failure == "" {
-		state = revision.Untried
-	}
-	add(Definition{}, state, old.Failure)
-	return h, nil
 }

@@ -3,7 +3,6 @@ package catalog
 import (
 	"maps"
 	"slices"
-	"strings"
 
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/work"
@@ -104,18 +103,6 @@ func (def *Model) replacedBy(c Change) (d Definition, number int) {
 		return d, 0
 	}
 	return r.Definition, r.Number
-}
-
-// changesOf derives the changes of a record of release 0.7.0 or earlier from its revisions.
-func changesOf(h History) (all []Change) {
-	for i := 1; i < len(h); i++ {
-		if strings.HasPrefix(h[i].Cause, CauseUndo) && len(all) > 0 {
-			all = all[:len(all)-1]
-		} else if h[i].Cause != CauseRestart && h[i].Cause != CausePrepared {
-			all = append(all, Change{Revision: h[:i].Base().Latest().Number})
-		}
-	}
-	return all
 }
 
 // withAliases returns a spec with other aliases, and only the presets that still have a name.
