@@ -130,8 +130,10 @@ func randomModels(rng *rand.Rand) (all []truth) {
 func (w *world) randomWorker(rng *rand.Rand) {
 	w.lastID++
 	class := []string{"a", "a", "a", "b", "two", "four"}[rng.IntN(6)]
-	w.addWorker(event.WorkerUpdated{ID: w.lastID, Class: class, Devices: map[string]int{"two": 2, "four": 4}[class], Host: fmt.Sprint("h", rng.IntN(2)), HostMiB: 48 << 10, DeviceMiB: 80 << 10,
-		UsableGPUMiB: []int64{0, 42 << 10, 42 << 10, 78 << 10}[rng.IntN(4)], Fake: rng.IntN(4) == 0})
+	x := event.WorkerUpdated{ID: w.lastID, Class: class, Devices: map[string]int{"two": 2, "four": 4}[class], Host: fmt.Sprint("h", rng.IntN(2)), HostMiB: 48 << 10, DeviceMiB: 80 << 10,
+		UsableGPUMiB: []int64{0, 42 << 10, 42 << 10, 78 << 10}[rng.IntN(4)], Fake: rng.IntN(4) == 0}
+	rng.IntN(4) // Without this unused draw, every seed would give another history.
+	w.addWorker(x)
 }
 
 // progress lets some requests on awake engines produce tokens or end.
