@@ -40,7 +40,6 @@ func TestKubernetesModelsStay(t *testing.T) {
 	c.kubectl("label", "node", "node1", "zone=far")
 	c.awaitAwake("far")
 	c.MustRun("models", "rm", "far")
-	c.kubectl("delete", "priorityclass", "gpupool-worker") // Workers must also start under the manifests of 0.6.0.
 	c.lacksSecrets()
 }
 
