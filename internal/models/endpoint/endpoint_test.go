@@ -173,7 +173,7 @@ func TestRestartedWorkerLosesItsEngines(t *testing.T) {
 			old := f.workers[1]
 			f.pool.tasks[0].ID.Epoch++
 			f.syncWorkers()
-			old.applyReport(protocol.Report{Engines: []protocol.Status{awake()}})
+			old.applyReport(protocol.Report{ProtocolVersion: protocol.Version, Engines: []protocol.Status{awake()}})
 		})
 		unittest.Equal(t, "reported engines", reported, 0)
 		unittest.Equal(t, "ledgers", f.Ledgers(), nil)
