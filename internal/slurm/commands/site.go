@@ -18,8 +18,7 @@ import (
 )
 
 // fetchSite fetches the description of the cluster (the "site") that a job's options are resolved against: its pools,
-// node types, and the admin's aliases for Slurm names. The result is empty if no option needs it, or if the server is
-// too old. Names are then sent unchanged.
+// node types, and the admin's aliases for Slurm names. The result is empty if no option needs it.
 func fetchSite(ctx context.Context, api *client.Client, opts job.Options) (apitype.SlurmSite, error) {
 	if opts.Last("partition", "constraint", "exclusive", "nodelist", "exclude", "nodes", "ntasks",
 		"gres", "gpus", "gpus-per-node", "gpus-per-task").Name == "" { // None of them was given.

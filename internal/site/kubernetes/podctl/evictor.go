@@ -226,7 +226,7 @@ func (e *Evictor) checkNoFalseSuccess(ctx context.Context, path string) error {
 
 // clearStartTime prepares a suspended Job for its resumption, as Kueue does. Early releases of Kubernetes 1.32 to 1.34
 // otherwise reject every later update of its status, so it never completes (kubernetes/kubernetes#134521). The patch
-// is refused if the Job is running again, or under the RBAC rules of an older installation.
+// is refused if the Job is running again.
 func (e *Evictor) clearStartTime(ctx context.Context, path string) error {
 	if !strings.HasPrefix(path, "/apis/batch/") {
 		return nil
