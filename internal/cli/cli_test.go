@@ -32,20 +32,6 @@ func TestExitCodes(t *testing.T) {
 	}
 }
 
-// The message is that of a server of 0.8.0.
-func TestUsageForAPeriodNamesAnOldServer(t *testing.T) {
-	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-		w.Header().Set("Content-Type", "application/problem+json")
-		w.WriteHeader(http.StatusBadRequest)
-		_ = json.NewEncoder(w).Encode(apitype.Problem{Status: http.StatusBadRequest, Code: "invalid", Detail: "invalid request: query.since unknown query parameter"})
-	}))
-	defer s.Close()
-	code, _, errs := runApp(t.Context(), "--server", s.URL, "--token", "x", "models", "usage", "--since", "1d")
-	if code != cmdenv.ExitFailure || !strings.Contains(errs, "upgrade it") {
-		t.Errorf("exit code %d: %s", code, errs)
-	}
-}
-
 // When renewals fail or hang, lease run kills its command and all descendants, even if they ignore SIGTERM.
 func TestLeaseExecEnds(t *testing.T) {
 	released := false

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"encoding/csv"
-	"errors"
 	"fmt"
 	"io"
 	"slices"
@@ -47,10 +46,6 @@ The format may be csv too, whose columns depend only on --by.`,
 				return err
 			}
 			list, err := api.ModelUsageBetween(ctx, from, to)
-			if err != nil && strings.Contains(err.Error(), "unknown query parameter") {
-				// An error that wraps the server's would be printed as the server's message alone.
-				return errors.New("this server is too old to add up a period: upgrade it, or use the gpupool of its own release")
-			}
 			if err != nil {
 				return err
 			}
