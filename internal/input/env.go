@@ -3,7 +3,6 @@ package input
 import (
 	"strings"
 	"unicode"
-	"unicode/utf8"
 
 	"github.com/gpupool/gpupool/internal/lazyregexp"
 )
@@ -38,7 +37,6 @@ func Env(path string, b []byte) (env []string, warnings []error, err error) {
 		if !found || name == "" || strings.ContainsFunc(name, unicode.IsSpace) {
 			return nil, nil, errorAt(path, lineNumber, "expected KEY=VALUE, with no space in KEY")
 		}
-		startLine := lineNumber
 		// A quoted value may span lines, so match it against the rest of the file after the "=".
 		fromValue := strings.TrimLeft(rest[len(rawName)+1:], " \t")
 		if m := matchQuoted(fromValue); m != nil {
@@ -53,9 +51,6 @@ func Env(path string, b []byte) (env []string, warnings []error, err error) {
 					"the value of %s has %s, which is kept: remove it, or put the value in quotes",
 					name, suspect))
 			}
-		}
-		if !utf8.ValidString(name + "=" + value) {
-			return nil, nil, errorAt(path, startLine, notUTF8)
 		}
 		env = append(env, name+"="+value)
 		rest = afterEntry

@@ -1,20 +1,14 @@
 package input
 
-import (
-	"bytes"
-	"io"
-	"strings"
-	"unicode/utf8"
-)
+import "strings"
 
 // Secret returns the password, token or key in a file's content b. It strips a byte-order mark and leading and trailing
 // line breaks. Errors never include the value.
 func Secret(path string, b []byte) (string, error) {
-	b, err := io.ReadAll(decodeToUTF8(bytes.NewReader(b)))
-	if err != nil || !utf8.Valid(b) {
-		return "", errorAt(path, 0, notUTF8)
+	value, err := Text(path, b)
+	if err != nil {
+		return "", err
 	}
-	value := string(b)
 	// Cut at the first line break in the trailing white space. Spaces before it may be part of the secret.
 	end := len(strings.TrimRight(value, " \t\r\n"))
 	if lineEnd := strings.IndexAny(value[end:], "\r\n"); lineEnd >= 0 {

@@ -2,6 +2,7 @@ package input
 
 import (
 	"bufio"
+	"bytes"
 	"compress/gzip"
 	"encoding/csv"
 	"errors"
@@ -54,20 +55,9 @@ type skippedLines struct{ first, count int }
 
 // NewTable reads a table up to its header. It reads r once, so r may be a pipe.
 func NewTable(path string, r io.Reader, o TableOptions) (*Table, error) {
-	raw := bufio.NewReader(r)
-	r = raw
-	if magic, _ := raw.Peek(2); string(magic) == "\x1f\x8b" { // the next read reports any error
-		z, err := gzip.NewReader(raw)
-		if err != nil {
-			return nil, errorAt(path, 0, "it cannot be decompressed: %s", err)
-		}
-		r = z
-	}
-
-	text := bufio.NewReaderSize(newTextReader(r), sampleBytes)
-	sample, err := text.Peek(sampleBytes)
-	if err != nil && !errors.Is(err, io.EOF) {
-		return nil, errorAt(path, 0, "it cannot be read: %s", err)
+	text, sample, err := openTable(path, r)
+	if err != nil {
+		return nil, err
 	}
 	if o.JSON && jsonStart().Match(sample) {
 		return newJSONTable(path, text, o)
@@ -104,6 +94,39 @@ func NewTable(path string, r io.Reader, o TableOptions) (*Table, error) {
 		}
 	}
 	return t, nil
+}
+
+// openTable returns the text of a file that may be compressed, and a sample of its beginning.
+func openTable(path string, r io.Reader) (text *bufio.Reader, sample []byte, _ error) {
+	raw := bufio.NewReader(r)
+	if startsWith(raw, "\x1f\x8b") {
+		z, err := gzip.NewReader(raw)
+		if err != nil {
+			return nil, nil, errorAt(path, 0, "it cannot be decompressed: %s", err)
+		}
+		raw = bufio.NewReader(z)
+	}
+	switch {
+	case startsWith(raw, "PK\x03\x04"), startsWith(raw, "\xd0\xcf\x11\xe0"): // zip or .xlsx, and .xls
+		return nil, nil, errorAt(path, 0, "this is a spreadsheet or a zip archive: export it as CSV")
+	case startsWith(raw, "PAR1"): // Parquet
+		return nil, nil, errorAt(path, 0, "this is a binary file: expected CSV")
+	}
+	text = bufio.NewReaderSize(newTextReader(path, raw), sampleBytes)
+	sample, err := text.Peek(sampleBytes)
+	firstLine, _, _ := bytes.Cut(bytes.TrimLeft(sample, "\n"), []byte("\n"))
+	switch {
+	case bytes.Contains(firstLine, []byte{0}):
+		return nil, nil, errorAt(path, lastLine(string(sample[:bytes.IndexByte(sample, 0)])), hasZeroByte)
+	case err != nil && !errors.Is(err, io.EOF):
+		return nil, nil, readError(path, err)
+	}
+	return text, sample, nil
+}
+
+func startsWith(r *bufio.Reader, magic string) bool {
+	head, _ := r.Peek(len(magic)) // The next read reports any error.
+	return string(head) == magic
 }
 
 func newCSVReader(r io.Reader, separator rune) *csv.Reader {
@@ -152,7 +175,7 @@ func (t *Table) next() record {
 		case malformed:
 			return record{err: errorAt(t.path, t.layout.lines+parseErr.StartLine, "not a row of CSV: %s", parseErr.Err)}
 		case err != nil:
-			return record{err: errorAt(t.path, 0, "it cannot be read: %s", err)}
+			return record{err: readError(t.path, err)}
 		}
 		cells = t.layout.clean(cells)
 		if slices.ContainsFunc(cells, func(c string) bool { return c != "" }) && !isDecorationRow(cells) {

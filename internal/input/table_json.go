@@ -65,13 +65,17 @@ func newJSONTable(path string, r io.Reader, o TableOptions) (*Table, error) {
 	buffer := bufio.NewWriterSize(&spooled, 64<<10)
 	zip, _ := gzip.NewWriterLevel(buffer, gzip.BestSpeed) // The level is valid.
 	j := jsonRecords{source: rowLimiter{from: r, limit: maxRecordBytes}, out: csv.NewWriter(zip), known: o.Known, header: make([]string, len(o.Known))}
+	// A prompt that a logger has shortened may end in half of an escaped surrogate pair, which counts as invalid UTF-8.
 	j.in = jsontext.NewDecoder(&j.source, jsontext.AllowDuplicateNames(true), jsontext.AllowInvalidUTF8(true))
 	var err error
 	for err == nil {
 		err = j.readValue()
 	}
 	j.out.Flush()
+	notText, isNotText := errors.AsType[*Error](err)
 	switch total := max(j.total, j.leastTotal); {
+	case isNotText:
+		return nil, notText
 	case errors.Is(err, errRowTooLong):
 		return nil, errorAt(path, 0, "record %d is larger than the limit of %d MiB: export it without prompts and responses", j.records+1, maxRecordBytes>>20)
 	case errors.Is(err, errTooManyRecords), errors.Join(j.out.Error(), zip.Close(), buffer.Flush()) != nil:

@@ -4,9 +4,7 @@ import (
 	"slices"
 	"strings"
 	"unicode"
-	"unicode/utf8"
 
-	"golang.org/x/text/encoding/charmap"
 	"golang.org/x/text/unicode/norm"
 
 	"github.com/gpupool/gpupool/internal/lazyregexp"
@@ -29,12 +27,7 @@ type layout struct {
 // detectLayout finds the header and the separator in the beginning of a file, then the decimal
 // mark and the order of day and month from values that can be read in only one way.
 func detectLayout(path, sample string, o TableOptions) (layout, error) {
-	switch {
-	case strings.HasPrefix(sample, "PK\x03\x04"), strings.HasPrefix(sample, "\xd0\xcf\x11\xe0"): // zip or .xlsx, and .xls
-		return layout{}, errorAt(path, 0, "this is a spreadsheet or a zip archive: export it as CSV")
-	case strings.HasPrefix(sample, "PAR1"), strings.HasPrefix(sample, "\x00\x00"): // Parquet, and other binary data
-		return layout{}, errorAt(path, 0, "this is a binary file: expected CSV")
-	case o.Columns != nil: // The caller names the columns, because the file has no header.
+	if o.Columns != nil { // The caller names the columns, because the file has no header.
 		return layout{separator: ','}, nil
 	}
 	l, header := findHeader(sample, o.Known)
@@ -131,13 +124,9 @@ func headerScore(names, known []string, separator rune) int {
 	return min(named, 1)
 }
 
-// clean trims the cells of a row and normalises them to Unicode NFC. Invalid UTF-8 is decoded as Windows-1252, which
-// spreadsheets often write.
+// clean trims the cells of a row and normalises them to Unicode NFC.
 func (l *layout) clean(cells []string) []string {
 	for i, cell := range cells {
-		if !utf8.ValidString(cell) {
-			cell, _ = charmap.Windows1252.NewDecoder().String(cell) // cannot fail: every byte decodes
-		}
 		cells[i] = strings.TrimFunc(norm.NFC.String(cell), func(c rune) bool { return unicode.IsSpace(c) || c == 0 || c == '\uFEFF' })
 	}
 	if l.separator == ' ' {
@@ -149,11 +138,10 @@ func (l *layout) clean(cells []string) []string {
 	return cells
 }
 
-// isDecorationRow reports whether a row is only decoration: a Markdown fence or a line of dashes.
+// isDecorationRow reports whether a row is only a line of dashes, as below a header.
 func isDecorationRow(cells []string) bool {
-	isFence := len(cells) == 1 && strings.HasPrefix(cells[0], "```")
 	hasContent := func(c string) bool { return c != "" && (len(c) < 3 || strings.Trim(c, "-=:+") != "") }
-	return isFence || !slices.ContainsFunc(cells, hasContent)
+	return !slices.ContainsFunc(cells, hasContent)
 }
 
 var unitInHeader = lazyregexp.New(`^(.+?) *[\[(]([^\[\]()]*)[\])]$`)

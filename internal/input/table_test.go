@@ -108,7 +108,7 @@ func TestTableAccepted(t *testing.T) {
 	for text, want := range map[string]string{
 		header + ",,-\n2026-11-03,a,2\n":                                             "11-03 a 2;",
 		header + ",,GiB\n2026-11-03,a,2\n":                                           "11-03 a 2048;",
-		header + "2026-11-03,caf\xe9,1.234\n2026-11-04,cafe\u0301,１２\n":              "11-03 café 1.234;11-04 café 12;",
+		header + "2026-11-03,café,1.234\n2026-11-04,cafe\u0301,１２\n":                 "11-03 café 1.234;11-04 café 12;",
 		header + "3/11/2026,a,\"1,234\"\n13/11/2026,a,0.5\n":                         "11-03 a 1234;11-13 a 0.5;",
 		"time;name;memory_used\n11/3/2026;a;1.234\n11/13/2026;a;0,5\n":               "11-03 a 1234;11-13 a 0.5;",
 		"# time    name  memory_used\n# day  -  MB\n  20261103  a  7\n":              "11-03 a 7;",
@@ -133,6 +133,7 @@ func TestTableRefused(t *testing.T) {
 	}{
 		{" \n", 0, "it is empty"},
 		{"PK\x03\x04", 0, "export it as CSV"},
+		{"\xd0\xcf\x11\xe0", 0, "export it as CSV"},
 		{"title\ntime,name\n", 2, `"memory_used" is missing`},
 		{"time,name,Name\n", 1, "twice"},
 		{"title\n" + header + "03/11/2026,a,1\n", 3, "the day or the month"},
@@ -159,6 +160,9 @@ func TestTableOfInterruptedLogger(t *testing.T) {
 	want := []string{"Line 3 (and 1 more like it) was skipped: it is cut off.", "Line 4 (and 1 more like it) was skipped: the header is repeated."}
 	if err != nil || len(samples) != 3 || !slices.Equal(notes, want) {
 		t.Errorf("got %d rows, %q, %v, want 3 and %q", len(samples), notes, err, want)
+	}
+	if samples, _, err = readSamples(strings.NewReader(header+row+"\x00\x00\x00"+row), true); err != nil || len(samples) != 2 {
+		t.Errorf("with the zero bytes of a crash: got %d rows, %v", len(samples), err)
 	}
 	_, _, err = readSamples(strings.NewReader(header+row+"2026-1\n"+row), true)
 	wantError(t, "a short row in the middle", err, 3, "expected 3 fields")

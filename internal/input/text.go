@@ -1,83 +1,95 @@
 package input
 
 import (
-	"bufio"
 	"bytes"
+	"errors"
 	"io"
 	"os"
 	"strings"
 
 	"golang.org/x/text/encoding"
 	"golang.org/x/text/encoding/unicode"
-	"golang.org/x/text/encoding/unicode/utf32"
 	"golang.org/x/text/transform"
-
-	"github.com/gpupool/gpupool/internal/lazyregexp"
 )
 
-const byteOrderMark = "\uFEFF"
+const (
+	byteOrderMark = "\uFEFF"
 
-// decodeToUTF8 returns r as UTF-8 without a byte-order mark (BOM). It recognises UTF-32 by its BOM, and UTF-16 by its
-// BOM or by two leading ASCII characters. Other bytes pass through, valid or not.
-func decodeToUTF8(r io.Reader) io.Reader {
-	b := bufio.NewReader(r)
-	head, err := b.Peek(4)
-	if err != nil { // Peek has consumed the error, so replay it after the bytes
-		r = io.MultiReader(bytes.NewReader(head), failingReader{err})
-	} else {
-		r = b
-	}
-	var from encoding.Encoding
-	switch h := string(head); {
-	case strings.HasPrefix(h, byteOrderMark):
-		_, _ = io.CopyN(io.Discard, r, int64(len(byteOrderMark))) // these bytes are buffered
-		return r
-	case h == "\xff\xfe\x00\x00", h == "\x00\x00\xfe\xff": // UseBOM lets the BOM override the byte order.
-		from = utf32.UTF32(utf32.LittleEndian, utf32.UseBOM)
-	case strings.HasPrefix(h, "\xff\xfe"), strings.HasPrefix(h, "\xfe\xff"), // a UTF-16 BOM, in either byte order
-		len(h) == 4 && h[0] != 0 && h[1] == 0 && h[2] != 0 && h[3] == 0: // two little-endian ASCII characters
-		from = unicode.UTF16(unicode.LittleEndian, unicode.UseBOM)
-	case len(h) == 4 && h[0] == 0 && h[1] != 0 && h[2] == 0 && h[3] != 0: // two big-endian ASCII characters
-		from = unicode.UTF16(unicode.BigEndian, unicode.UseBOM)
-	default:
-		return r
-	}
-	return from.NewDecoder().Reader(r)
+	notUTF8 = "this is not UTF-8: save the file as UTF-8 (in a spreadsheet, as CSV UTF-8), " +
+		"or convert it, for example with iconv -f cp1252 -t utf-8"
+	// Read as UTF-8 or UTF-16, these two encodings have zero bytes in every line.
+	hasZeroByte = "expected text, got a zero byte: if this is UTF-32, or UTF-16 without a byte-order mark, save the file as UTF-8"
+)
+
+// toUTF8 decodes UTF-8, or UTF-16 with a byte-order mark, and drops the mark. It fails at the first byte that is neither.
+func toUTF8() transform.Transformer {
+	return transform.Chain(unicode.BOMOverride(transform.Nop), encoding.UTF8Validator)
 }
 
-type failingReader struct{ err error }
-
-func (f failingReader) Read([]byte) (int, error) { return 0, f.err }
-
-// newlineNormalizer is a transformer that turns CRLF and CR into LF.
-type newlineNormalizer struct{ afterCR bool }
-
-// Reset implements transform.Transformer.
-func (n *newlineNormalizer) Reset() { n.afterCR = false }
-
-// Transform implements transform.Transformer.
-func (n *newlineNormalizer) Transform(dst, src []byte, _ bool) (written, read int, err error) {
-	for ; read < len(src); read++ {
-		if written == len(dst) {
-			return written, read, transform.ErrShortDst
-		}
-		c := src[read]
-		skip := c == '\n' && n.afterCR
-		n.afterCR = c == '\r'
-		if n.afterCR {
-			c = '\n'
-		}
-		if !skip {
-			dst[written] = c
-			written++
-		}
+// Text returns the content b of a file as UTF-8. Its line ends stay as they are. Errors never include the content.
+func Text(path string, b []byte) (string, error) {
+	decoded, err := io.ReadAll(transform.NewReader(bytes.NewReader(b), toUTF8()))
+	text, _, hasZero := strings.Cut(string(decoded), "\x00")
+	switch {
+	case hasZero:
+		return "", errorAt(path, lastLine(text), hasZeroByte)
+	case err != nil:
+		return "", errorAt(path, lastLine(text), notUTF8)
 	}
-	return written, read, nil
+	return text, nil
 }
 
-// newTextReader returns r as UTF-8 with LF line ends.
-func newTextReader(r io.Reader) io.Reader {
-	return transform.NewReader(decodeToUTF8(r), &newlineNormalizer{})
+func lastLine(text string) int { return 1 + strings.Count(withLF(text), "\n") }
+
+func withLF(text string) string { return strings.NewReplacer("\r\n", "\n", "\r", "\n").Replace(text) }
+
+// documentText returns a whole file as text with LF line ends. Line numbers stay the same.
+func documentText(path string, b []byte) (string, error) {
+	if len(b) > MaxFileBytes {
+		return "", errorAt(path, 0, "it is larger than the limit of %d bytes: is it the right file?", MaxFileBytes)
+	}
+	text, err := Text(path, b)
+	return withLF(text), err
+}
+
+// textReader streams a file as UTF-8 with LF line ends. Unlike Text it passes zero bytes, which a crash leaves in a log.
+type textReader struct {
+	path    string
+	decoded io.Reader
+	lines   int // that have ended
+	afterCR bool
+}
+
+func newTextReader(path string, r io.Reader) *textReader {
+	return &textReader{path: path, decoded: transform.NewReader(r, toUTF8())}
+}
+
+func (t *textReader) Read(p []byte) (int, error) {
+	n, err := t.decoded.Read(p)
+	out := p[:0]
+	for _, c := range p[:n] {
+		switch {
+		case c == '\n' && t.afterCR:
+		case c == '\n' || c == '\r':
+			t.lines++
+			out = append(out, '\n')
+		default:
+			out = append(out, c)
+		}
+		t.afterCR = c == '\r'
+	}
+	if errors.Is(err, encoding.ErrInvalidUTF8) {
+		err = errorAt(t.path, t.lines+1, notUTF8)
+	}
+	return len(out), err
+}
+
+// readError returns the error of a textReader with the name of its file.
+func readError(path string, err error) error {
+	if located, ok := errors.AsType[*Error](err); ok {
+		return located
+	}
+	return errorAt(path, 0, "it cannot be read: %s", err)
 }
 
 // ReadAll reads all of r. It refuses input of more than limit bytes and never truncates.
@@ -98,26 +110,3 @@ func ReadFile(path string) ([]byte, error) {
 	defer f.Close()
 	return ReadAll(path, f, MaxFileBytes)
 }
-
-// codeFence matches a file that was copied from Markdown together with its fence.
-var codeFence = lazyregexp.New("(?s)^(\\s*)```[\\w-]* *(\n.*\n)```\\s*$")
-
-// documentText returns a whole file as text with LF line ends. Line numbers stay the same.
-func documentText(path string, b []byte) (string, error) {
-	if len(b) > MaxFileBytes {
-		return "", errorAt(path, 0, "it is larger than the limit of %d bytes: is it the right file?", MaxFileBytes)
-	}
-	b, err := io.ReadAll(newTextReader(bytes.NewReader(b)))
-	if err != nil {
-		return "", errorAt(path, 0, "it cannot be decoded (%s): save it as UTF-8", err)
-	}
-	if before, _, found := bytes.Cut(b, []byte{0}); found {
-		return "", errorAt(path, 1+bytes.Count(before, []byte("\n")), "expected text, got a zero byte: is it the right file?")
-	}
-	if m := codeFence().FindSubmatch(b); m != nil {
-		return string(m[1]) + string(m[2]), nil
-	}
-	return string(b), nil
-}
-
-const notUTF8 = "this is not UTF-8 (Latin-1, perhaps): save the file as UTF-8, or convert it with iconv -f latin1 -t utf-8"

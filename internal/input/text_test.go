@@ -1,6 +1,7 @@
 package input
 
 import (
+	"bytes"
 	"encoding/binary"
 	"errors"
 	"math/rand/v2"
@@ -28,23 +29,81 @@ func pick[T any](rng *rand.Rand, from ...T) T { return from[rng.IntN(len(from))]
 func saved(rng *rand.Rand, text string) []byte {
 	text = pick(rng, text, strings.TrimSuffix(text, "\n"), text+"\n \n")
 	text = strings.ReplaceAll(text, "\n", pick(rng, "\n", "\r\n", "\r"))
-	order := pick[binary.AppendByteOrder](rng, binary.LittleEndian, binary.BigEndian)
-	var b []byte
 	switch rng.IntN(5) {
 	case 0:
 		return []byte(byteOrderMark + text)
 	case 1:
-		for _, unit := range utf16.Encode([]rune(pick(rng, byteOrderMark, "") + text)) {
-			b = order.AppendUint16(b, unit)
-		}
-		return b
+		return asUTF16(binary.LittleEndian, byteOrderMark+text)
 	case 2:
-		for _, c := range byteOrderMark + text {
-			b = order.AppendUint32(b, uint32(c))
-		}
-		return b
+		return asUTF16(binary.BigEndian, byteOrderMark+text)
 	}
 	return []byte(text)
+}
+
+func asUTF16(order binary.AppendByteOrder, text string) (b []byte) {
+	for _, unit := range utf16.Encode([]rune(text)) {
+		b = order.AppendUint16(b, unit)
+	}
+	return b
+}
+
+func asUTF32(order binary.AppendByteOrder, text string) (b []byte) {
+	for _, c := range text {
+		b = order.AppendUint32(b, uint32(c))
+	}
+	return b
+}
+
+// formats has a reader of each format, with a file's first line and a line that may follow any number of times.
+var formats = map[string]struct {
+	first, next string
+	read        func([]byte) error
+}{
+	"YAML":   {"command:\n", "- é\n", func(b []byte) error { _, err := decodeYAML(b); return err }},
+	"env":    {"A=1\n", "# é\n", func(b []byte) error { _, _, err := Env("f", b); return err }},
+	"secret": {"key\n", "é\n", func(b []byte) error { _, err := Secret("f", b); return err }},
+	"CSV":    {header, "2026-11-03,é,1\n", func(b []byte) error { _, _, err := readSamples(bytes.NewReader(b), true); return err }},
+	"JSON": {`{"name": "\ud83d"}` + "\n", `{"name": "é"}` + "\n", func(b []byte) error {
+		_, err := NewTable("f", bytes.NewReader(b), TableOptions{Known: []string{"name"}, JSON: true})
+		return err
+	}},
+}
+
+func TestOtherEncodingsAreRefused(t *testing.T) {
+	for name, f := range formats {
+		for _, order := range []binary.AppendByteOrder{binary.LittleEndian, binary.BigEndian} {
+			for _, text := range []string{f.first, f.first + f.next} {
+				for _, file := range [][]byte{asUTF16(order, text), asUTF32(order, text), asUTF32(order, byteOrderMark+text)} {
+					wantError(t, name+" "+string(file), f.read(file), 1, "zero byte")
+				}
+			}
+		}
+	}
+}
+
+func TestInvalidUTF8IsRefusedWithItsLine(t *testing.T) {
+	for name, f := range formats {
+		for _, good := range []int{0, 3, 6000} { // The last is beyond the sample of a table.
+			for _, lineEnd := range []string{"\n", "\r\n", "\r"} {
+				text := f.first + strings.Repeat(f.next, good)
+				if err := f.read([]byte(strings.ReplaceAll(text, "\n", lineEnd))); err != nil {
+					t.Errorf("%s: %v", name, err)
+				}
+				text += strings.ReplaceAll(f.next, "é", "\xe9") + f.next
+				wantError(t, name, f.read([]byte(strings.ReplaceAll(text, "\n", lineEnd))), good+2, "save the file as UTF-8")
+			}
+		}
+	}
+}
+
+func TestMarkdownFenceIsRefused(t *testing.T) {
+	for name, x := range map[string]struct {
+		line int
+		want string
+	}{"YAML": {1, "not valid YAML"}, "env": {1, "KEY=VALUE"}, "CSV": {4, "expected 3 fields"}} {
+		f := formats[name]
+		wantError(t, name, f.read([]byte("```\n"+f.first+f.next+"```\n")), x.line, x.want)
+	}
 }
 
 // wantError fails unless err is an Error at the line, with the words.
@@ -84,7 +143,7 @@ func TestSecretProperty(t *testing.T) {
 		t.Errorf("line ends inside a value must stay: got %q, %v", got, err)
 	}
 	_, err := Secret("f", []byte("p\xe4ss"))
-	wantError(t, "Latin-1", err, 0, "not UTF-8")
+	wantError(t, "Latin-1", err, 1, "not UTF-8")
 }
 
 func FuzzSecret(f *testing.F) {
@@ -115,7 +174,7 @@ func TestEnvProperty(t *testing.T) {
 }
 
 func TestEnv(t *testing.T) {
-	got, warnings, err := Env("f", []byte("# caf\xe9\nKEY=\"a\nb\"\nMSG=bug #5\nQ=\"x\nR=\"y\"\n"))
+	got, warnings, err := Env("f", []byte("# café\nKEY=\"a\nb\"\nMSG=bug #5\nQ=\"x\nR=\"y\"\n"))
 	if want := []string{"KEY=a\nb", "MSG=bug #5", `Q="x`, "R=y"}; err != nil || !slices.Equal(got, want) || len(warnings) != 2 {
 		t.Fatalf("got %q, %v, %v, want %q and two warnings", got, warnings, err, want)
 	}

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"unicode/utf8"
 
 	"github.com/goccy/go-yaml"
 	"github.com/goccy/go-yaml/ast"
@@ -90,7 +89,7 @@ func parseText(path, text string) (*Node, error) {
 	if err != nil {
 		return nil, syntaxError(path, text, err)
 	}
-	r := resolver{path: path, anchors: map[string]*Node{}, validUTF8: utf8.ValidString(text)}
+	r := resolver{path: path, anchors: map[string]*Node{}}
 	for _, doc := range file.Docs {
 		if doc.Body != nil {
 			return r.resolve(doc.Body)
@@ -145,9 +144,8 @@ func syntaxError(path, text string, err error) error {
 // resolver turns the parser's syntax tree into Nodes. An alias shares the Node of its anchor, so
 // the expanded size is known without expanding anything.
 type resolver struct {
-	path      string
-	anchors   map[string]*Node
-	validUTF8 bool // if not, the lexer has replaced the invalid bytes with U+FFFD
+	path    string
+	anchors map[string]*Node
 }
 
 func (r *resolver) resolve(from ast.Node) (*Node, error) {
@@ -194,9 +192,6 @@ func (r *resolver) resolve(from ast.Node) (*Node, error) {
 		n.numberOrBool = true
 	default:
 		n.Text = at.Value
-	}
-	if !r.validUTF8 && strings.ContainsRune(n.Text, utf8.RuneError) {
-		return nil, n.Errorf(notUTF8)
 	}
 	n.bytes = len(n.Text)
 	return n, nil

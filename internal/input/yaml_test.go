@@ -53,7 +53,7 @@ func TestYAMLScalarsProperty(t *testing.T) {
 			want.Labels["0"+strconv.Itoa(i)] = word
 		}
 		text := pick(rng, "", "---\n", "# c\n---\n", "%YAML 1.2\n---\n") + "command:" + pick(rng, block, " ["+strings.Join(flow, ", ")+"]") + "\nlabels:" + labels + pick(rng, "\n", "\n---\n", "\n...\n")
-		got, err := decodeYAML(saved(rng, pick(rng, text, "```yaml\n"+text+"```\n")))
+		got, err := decodeYAML(saved(rng, text))
 		if diff := cmp.Diff(want, got); err != nil || diff != "" {
 			t.Errorf("%q: %v (-want +got):\n%s", text, err, diff)
 		}
@@ -62,8 +62,8 @@ func TestYAMLScalarsProperty(t *testing.T) {
 
 func TestYAMLAccepted(t *testing.T) {
 	for text, want := range map[string]document{
-		"":                           {Name: "default"},
-		"# caf\xe9\nname:\nqueue:\n": {Name: "default"},
+		"":                        {Name: "default"},
+		"# café\nname:\nqueue:\n": {Name: "default"},
 		"Name: a\nno-share: TRUE\nafter: [010, 0x10, 1_000, 2.0, 1e3, '7']":         {Name: "a", NoShare: true, After: []uint64{10, 16, 1000, 2, 1000, 7}},
 		"name: !!str null\nqueue:\n  capacity: none\n  weight: 0,5\n  mode: Static": {Name: "null", Queue: section{0, 0.5, "static"}},
 		"name: |\n  a\n  ---\ncommand: x 'y z'\nenv: {A: 1.0}":                      {Name: "a\n---\n", Command: []string{"x", "y z"}, Env: []string{"A=1.0"}},

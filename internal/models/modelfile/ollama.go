@@ -75,8 +75,9 @@ type ollamaEntry struct {
 }
 
 func readOllamaEntry(path string) (entry ollamaEntry, _ error) {
-	b, err := input.ReadFile(path)
-	if err := cmp.Or(err, json.Unmarshal([]byte(strings.TrimPrefix(string(b), "\ufeff")), &entry)); err != nil {
+	b, readErr := input.ReadFile(path)
+	text, textErr := input.Text(path, b)
+	if err := cmp.Or(readErr, textErr, json.Unmarshal([]byte(text), &entry)); err != nil {
 		return entry, fmt.Errorf("%s: expected a manifest of Ollama: pull the model again (%w)", path, err)
 	}
 	return entry, nil
