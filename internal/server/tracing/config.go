@@ -12,6 +12,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/gpupool/gpupool/internal/input"
 	"github.com/gpupool/gpupool/internal/server/config"
 	"github.com/gpupool/gpupool/internal/server/lifecycle"
 )
@@ -140,7 +141,8 @@ func headers(file string) (map[string]string, error) {
 	if err != nil {
 		return nil, fmt.Errorf("cannot read the trace collector's headers: %w; give a file with lines of name=value in tracing.headers_file", err)
 	}
-	return parsePairs(string(b), "\n"), nil
+	text, err := input.Text(file, b)
+	return parsePairs(text, "\n"), err
 }
 
 // parsePairs parses name=value entries, and skips comments and malformed ones. Comma-separated lists come from the

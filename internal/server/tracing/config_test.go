@@ -30,7 +30,7 @@ func TestEndpointAndHeaders(t *testing.T) {
 		}
 	}
 	file := filepath.Join(t.TempDir(), "headers")
-	if err := os.WriteFile(file, []byte("# secret\nAuthorization=Bearer a=b%20\n\n"), 0o600); err != nil {
+	if err := os.WriteFile(file, []byte("\uFEFFAuthorization=Bearer a=b%20\r\n# secret=1\r\n\r\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	if h, err := headers(file); err != nil || len(h) != 1 || h["Authorization"] != "Bearer a=b%20" {
