@@ -224,3 +224,13 @@ func TestCachedPodKeepsForegroundMark(t *testing.T) {
 	kubetest.Must(t, err)
 	unittest.Equal(t, "environment", pod.Spec.Containers[0].Env, []corev1.EnvVar{foreground})
 }
+
+func TestPodTemplateWithByteOrderMark(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "pod.yaml")
+	if err := os.WriteFile(file, []byte("\uFEFFspec:\r\n  runtimeClassName: nvidia\r\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if p, err := ReadPodTemplate(file); err != nil || p.Spec.RuntimeClassName == nil || *p.Spec.RuntimeClassName != "nvidia" {
+		t.Errorf("got %+v, %v", p, err)
+	}
+}

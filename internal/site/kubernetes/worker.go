@@ -20,6 +20,7 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	"k8s.io/apimachinery/pkg/labels"
 
+	"github.com/gpupool/gpupool/internal/input"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/intake"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/relay"
@@ -60,12 +61,16 @@ func (c *Cluster) isWorker(s runner.Spec) bool {
 // ReadPodTemplate reads the template for worker pods. Its first container configures the worker's container.
 func ReadPodTemplate(file string) (*corev1.Pod, error) {
 	var p corev1.Pod
-	text, err := os.ReadFile(file)
+	var text string
+	b, err := os.ReadFile(file)
 	if err == nil {
-		text, err = yaml.YAMLToJSON(text)
+		text, err = input.Text(file, b)
 	}
 	if err == nil {
-		d := json.NewDecoder(bytes.NewReader(text))
+		b, err = yaml.YAMLToJSON([]byte(text))
+	}
+	if err == nil {
+		d := json.NewDecoder(bytes.NewReader(b))
 		d.DisallowUnknownFields()
 		err = d.Decode(&p)
 	}
