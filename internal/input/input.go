@@ -12,6 +12,8 @@ package input
 import (
 	"fmt"
 	"strings"
+
+	"github.com/agnivade/levenshtein"
 )
 
 // Limits, far above real use. They bound the time and memory that a bad file can cost.
@@ -68,31 +70,9 @@ func Closest(name string, candidates []string) (closest string) {
 		if len(name) > len(c)+best {
 			continue
 		}
-		if d := EditDistance(name, c); d < best {
+		if d := levenshtein.ComputeDistance(name, c); d < best {
 			closest, best = c, d
 		}
 	}
 	return closest
-}
-
-// EditDistance is the Levenshtein distance in bytes.
-func EditDistance(a, b string) int {
-	// Only one row of the usual matrix is kept. After step i, row[j] is the distance between a[:i+1] and b[:j].
-	row := make([]int, len(b)+1)
-	for j := range row {
-		row[j] = j
-	}
-	for i := range len(a) {
-		diagonal := row[0]
-		row[0] = i + 1
-		for j := range len(b) {
-			if a[i] != b[j] {
-				diagonal++
-			}
-			above := row[j+1]
-			row[j+1] = min(diagonal, row[j]+1, above+1) // substitution or match, insertion, deletion
-			diagonal = above
-		}
-	}
-	return row[len(b)]
 }

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/gpupool/gpupool/internal/input"
+	"github.com/agnivade/levenshtein"
 )
 
 // Catalogue is an immutable set of models.
@@ -90,7 +90,7 @@ func (c *Catalogue) SimilarNames(name, tenant string) []string {
 		if !m.AllowsTenant(tenant) {
 			continue
 		}
-		distance := input.EditDistance(lower, strings.ToLower(known))
+		distance := levenshtein.ComputeDistance(lower, strings.ToLower(known))
 		if knownLower := strings.ToLower(known); strings.Contains(knownLower, lower) || strings.Contains(lower, knownLower) {
 			distance = min(distance, 2) // A substring always counts as a close match.
 		}
