@@ -11,6 +11,8 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+
+	"github.com/google/renameio/v2"
 )
 
 // WriteFile atomically replaces the file at path with data. See [Replace].
@@ -22,22 +24,18 @@ func WriteFile(path string, data []byte, mode fs.FileMode) error {
 }
 
 // Replace atomically and durably replaces the file at path with the output of write. The umask does not apply to mode.
-// The content is first written to a temporary file ".NAME-*" in the same directory, which is created with mode 0600 and
-// removed if anything fails.
+// The content is first written to a hidden file in the same directory, which is removed if anything fails.
 func Replace(path string, mode fs.FileMode, write func(io.Writer) error) error {
 	dir := filepath.Dir(path)
-	f, err := os.CreateTemp(dir, "."+filepath.Base(path)+"-*")
+	f, err := renameio.NewPendingFile(path, renameio.WithTempDir(dir), renameio.WithStaticPermissions(mode))
 	if err != nil {
 		return err
 	}
-	defer os.Remove(f.Name()) //nolint:errcheck // After the rename there is nothing to remove.
-	if err = write(f); err == nil {
-		err = cmp.Or(f.Chmod(mode), f.Sync())
-	}
-	if err := cmp.Or(err, f.Close()); err != nil {
+	defer f.Cleanup() //nolint:errcheck // After the rename there is nothing to remove.
+	if err := write(f); err != nil {
 		return err
 	}
-	if err := os.Rename(f.Name(), path); err != nil {
+	if err := f.CloseAtomicallyReplace(); err != nil {
 		return err
 	}
 	return SyncDir(dir)
