@@ -2,7 +2,6 @@ package doctor
 
 import (
 	"errors"
-	"fmt"
 	"io/fs"
 	"net"
 	"path/filepath"
@@ -10,6 +9,8 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"github.com/dustin/go-humanize"
 )
 
 const (
@@ -31,23 +32,16 @@ func (hc *hostChecker) checkDataDir() Result {
 	case err != nil:
 		return fail(BlocksStart, "the data directory %s cannot be used: %s", dir, err).withFix("ls -ld " + dir)
 	case d.Free > 0 && d.Free < failBelowFreeBytes: // Free is 0 if it could not be measured.
-		return fail(BlocksStart, "the disk of the data directory %s is full: %s free", dir, formatBytes(d.Free)).withFix("df -h " + dir)
+		return fail(BlocksStart, "the disk of the data directory %s is full: %s free", dir, humanize.IBytes(d.Free)).withFix("df -h " + dir)
 	case d.Free > 0 && d.Free < warnBelowFreeBytes:
 		return warn("the disk of the data directory %s has %s free: the journal and logs may fill it",
-			dir, formatBytes(d.Free)).withFix("df -h " + dir)
+			dir, humanize.IBytes(d.Free)).withFix("df -h " + dir)
 	case d.AccessibleToOthers:
 		return warn("other users can read the data directory %s, which holds tokens and logs", dir).withFix("chmod 700 " + dir)
 	case !d.Exists:
-		return ok("the data directory %s does not exist yet and can be created: %s free", dir, formatBytes(d.Free))
+		return ok("the data directory %s does not exist yet and can be created: %s free", dir, humanize.IBytes(d.Free))
 	}
-	return ok("the data directory %s is writable: %s free", dir, formatBytes(d.Free))
-}
-
-func formatBytes(n uint64) string {
-	if n >= 1<<30 {
-		return fmt.Sprintf("%.0f GiB", float64(n)/(1<<30))
-	}
-	return fmt.Sprintf("%.0f MiB", float64(n)/(1<<20))
+	return ok("the data directory %s is writable: %s free", dir, humanize.IBytes(d.Free))
 }
 
 // checkDisk checks that the journal's file system is durable and that fsync is fast.

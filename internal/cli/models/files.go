@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/dustin/go-humanize"
 	"github.com/spf13/cobra"
 
 	"github.com/gpupool/gpupool/client"
@@ -84,12 +85,8 @@ func (d download) users() string {
 	return strings.Join(parts, ", ")
 }
 
-func formatBytes(n int64) string {
-	if n < 1<<30 {
-		return fmt.Sprintf("%.1f MiB", float64(n)/(1<<20))
-	}
-	return fmt.Sprintf("%.2f GiB", float64(n)/(1<<30))
-}
+// formatBytes writes a size with three digits.
+func formatBytes(n int64) string { return humanize.IBytesN(uint64(max(n, 0)), 3) }
 
 func (a *app) modelFiles() *cobra.Command {
 	var prune, yes bool

@@ -136,22 +136,9 @@ func utilisationText(u *apitype.Judged, now time.Time) string {
 	case u == nil:
 		return ""
 	case u.Kind == "idle":
-		return "idle " + roundDuration(now.Sub(u.Since))
+		return "idle " + format.Duration(now.Sub(u.Since))
 	case u.Kind == "light":
 		return fmt.Sprintf("light %.0f %%", 100*u.Compute)
 	}
 	return u.Kind
-}
-
-// roundDuration writes a duration in its largest unit.
-func roundDuration(d time.Duration) string {
-	switch {
-	case d < time.Minute:
-		return fmt.Sprintf("%ds", int(max(d, 0).Seconds()))
-	case d < time.Hour:
-		return fmt.Sprintf("%dm", int(d.Minutes()))
-	case d < 48*time.Hour:
-		return fmt.Sprintf("%dh", int(d.Hours()))
-	}
-	return fmt.Sprintf("%dd", int(d.Hours())/24)
 }

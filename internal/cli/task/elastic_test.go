@@ -83,15 +83,15 @@ func TestElasticShown(t *testing.T) {
 	}
 	out.Reset()
 	WriteTable(&cmdenv.Env{Out: &out, Err: &out}, &out, []apitype.Task{x, {ID: 8, State: "running"}}, true, false)
-	if rows := strings.Split(out.String(), "\n"); !strings.Contains(rows[0], "USE       SIZE") || !strings.Contains(rows[1], "idle 12m  3") || !strings.Contains(rows[2], "-         -") {
+	if rows := strings.Split(out.String(), "\n"); !strings.Contains(rows[0], "USE          SIZE") || !strings.Contains(rows[1], "idle 12m00s  3") || !strings.Contains(rows[2], "-            -") {
 		t.Errorf("the list is\n%s", out.String())
 	}
 	for _, x := range []struct {
 		use  *apitype.Judged
 		want string
 	}{
-		{nil, ""}, {&apitype.Judged{Kind: "light", Compute: 0.301}, "light 30 %"}, {&apitype.Judged{Kind: "hot"}, "hot"}, {&apitype.Judged{Kind: "idle", Since: now.Add(-50 * time.Hour)}, "idle 2d"},
-		{&apitype.Judged{Kind: "idle", Since: now.Add(-3 * time.Hour)}, "idle 3h"}, {&apitype.Judged{Kind: "idle", Since: now.Add(time.Second)}, "idle 0s"},
+		{nil, ""}, {&apitype.Judged{Kind: "light", Compute: 0.301}, "light 30 %"}, {&apitype.Judged{Kind: "hot"}, "hot"}, {&apitype.Judged{Kind: "idle", Since: now.Add(-50 * time.Hour)}, "idle 2d02h"},
+		{&apitype.Judged{Kind: "idle", Since: now.Add(-3 * time.Hour)}, "idle 3h00m"}, {&apitype.Judged{Kind: "idle", Since: now.Add(time.Second)}, "idle 0s"},
 	} {
 		if got := utilisationText(x.use, now); got != x.want {
 			t.Errorf("%+v: got %q, want %q", x.use, got, x.want)
