@@ -18,6 +18,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/cenkalti/backoff/v5"
 	"github.com/redis/go-redis/v9"
 
 	"github.com/gpupool/gpupool/internal/journal"
@@ -238,7 +239,8 @@ func parseWaitReply(c *redis.Cmd) (replicas int64, onDisk bool, err error) {
 // evalWithRetry retries a script until Redis replies, a permanent error occurs, or the term ends.
 func (j *Journal) evalWithRetry(ctx context.Context, t *term, eval evaluator, s *redis.Script, keys []string, args ...any) ([]string, error) {
 	began := time.Now()
-	for backoff := minBackoff; ; backoff = min(2*backoff, maxBackoff) {
+	pauses := backoff.ExponentialBackOff{InitialInterval: minBackoff, Multiplier: 2, MaxInterval: maxBackoff}
+	for {
 		left := t.remaining()
 		if waited := time.Since(began); waited > writeTimeoutLeases*j.opts.Lease {
 			return nil, journal.Wrapf(&transientError{t.lastError()}, journal.ErrFailed,
@@ -263,7 +265,7 @@ func (j *Journal) evalWithRetry(ctx context.Context, t *term, eval evaluator, s 
 		}
 		t.setLastError(err)
 		select {
-		case <-time.After(backoff):
+		case <-time.After(pauses.NextBackOff()):
 		case <-t.lost:
 		case <-ctx.Done():
 		}

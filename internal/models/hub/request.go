@@ -13,6 +13,8 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/cenkalti/backoff/v5"
+
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/core/work/remedy"
 	"github.com/gpupool/gpupool/internal/lazyregexp"
@@ -38,6 +40,7 @@ const maxAttempts, maxOfflineAttempts = 10, 4
 // get copies the bytes [from, to) of a path on the hub to w. Pass anyLength as to if the size is unknown. It resumes
 // after transient failures.
 func (r *Repo) get(ctx context.Context, path string, w io.Writer, from, to int64) (http.Header, error) {
+	pauses := backoff.ExponentialBackOff{InitialInterval: 250 * time.Millisecond, Multiplier: 2, MaxInterval: 8 * time.Second}
 	for failures := 1; ; failures++ {
 		header, copied, err := r.attempt(ctx, path, w, from, to)
 		transient, retryable := errors.AsType[transientError](err)
@@ -49,13 +52,13 @@ func (r *Repo) get(ctx context.Context, path string, w io.Writer, from, to int64
 		} else if copied > 0 {
 			from += copied
 			failures = 1 // Progress restarts the count.
+			pauses.Reset()
 		}
 		seemsOffline := r.Commit == "" && transient.offline // The hub's first answer sets Commit.
 		if failures == maxAttempts || failures >= maxOfflineAttempts && seemsOffline {
 			return nil, fmt.Errorf("%w; check the network, HTTPS_PROXY and HF_ENDPOINT, and run the same command again, which resumes", err)
 		}
-		// The backoff doubles from 250 ms to 8 s.
-		pause := max(transient.retryAfter, min(time.Second/8<<failures, 8*time.Second))
+		pause := max(transient.retryAfter, pauses.NextBackOff())
 		fmt.Fprintf(r.log, "%s; trying again in %s\n", err, pause)
 		select {
 		case <-ctx.Done():

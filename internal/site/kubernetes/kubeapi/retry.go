@@ -5,22 +5,23 @@ import (
 	"net/http"
 	"strings"
 	"time"
+
+	"github.com/cenkalti/backoff/v5"
 )
 
 // Retry repeats a call after transient errors, with exponential backoff, until ctx ends. The call
 // must be idempotent, since one without a response may have succeeded.
-func Retry(ctx context.Context, call func() error) error {
-	for pause := 50 * time.Millisecond; ; pause = min(2*pause, 2*time.Second) {
-		err := call()
-		if err == nil || ctx.Err() != nil || !IsTransient(err) {
-			return err
+func Retry(ctx context.Context, call func() error) (lastErr error) {
+	attempt := func() (struct{}, error) {
+		if lastErr = call(); lastErr != nil && !IsTransient(lastErr) {
+			return struct{}{}, backoff.Permanent(lastErr)
 		}
-		select {
-		case <-ctx.Done():
-			return err
-		case <-time.After(pause):
-		}
+		return struct{}{}, lastErr
 	}
+	pauses := &backoff.ExponentialBackOff{InitialInterval: 50 * time.Millisecond, Multiplier: 2, MaxInterval: 2 * time.Second}
+	// When ctx ends, the call's own error says more than the context's.
+	_, _ = backoff.Retry(ctx, attempt, backoff.WithBackOff(pauses), backoff.WithMaxElapsedTime(0))
+	return lastErr
 }
 
 // IsTransient reports whether a retry may help. That includes RBAC denials, because an API server that has just started
