@@ -4,8 +4,9 @@ import (
 	"context"
 	"net"
 	"os"
-	"strconv"
 	"syscall"
+
+	"github.com/coreos/go-systemd/v22/activation"
 )
 
 // Listen listens on a TCP address. Under systemd the socket is kept in the service's file descriptor store, so that
@@ -20,30 +21,37 @@ func Listen(ctx context.Context, address string) (net.Listener, error) {
 	}
 	l, err := new(net.ListenConfig).Listen(ctx, "tcp", address)
 	if socket := os.Getenv("NOTIFY_SOCKET"); err == nil && socket != "" {
-		// The listener is open, so only sending can fail. Serving then warns that systemd cannot be reached.
-		raw, _ := l.(*net.TCPListener).SyscallConn()
-		_ = raw.Control(func(fd uintptr) { _ = sendDatagram(socket, "FDSTORE=1", syscall.UnixRights(int(fd))) })
+		store(l.(*net.TCPListener), socket)
 	}
 	return l, err
 }
 
+// store sends a listener to systemd's socket. go-systemd cannot send a descriptor. If this fails, Serving warns that
+// systemd cannot be reached.
+func store(l *net.TCPListener, socket string) {
+	c, err := net.ListenUnixgram("unixgram", &net.UnixAddr{}) // WriteMsgUnix refuses a connected socket.
+	if err != nil {
+		return
+	}
+	defer c.Close()
+	raw, _ := l.SyscallConn() // The listener is open.
+	_ = raw.Control(func(fd uintptr) {
+		_, _, _ = c.WriteMsgUnix([]byte("FDSTORE=1"), syscall.UnixRights(int(fd)), &net.UnixAddr{Name: socket, Net: "unixgram"})
+	})
+}
+
 // inherited returns the listener that systemd has passed for an address, or nil (sd_listen_fds(3)).
 func inherited(want *net.TCPAddr) (found net.Listener) {
-	const first = 3
-	count, _ := strconv.Atoi(os.Getenv("LISTEN_FDS"))
-	for fd := first; fd < first+count && os.Getenv("LISTEN_PID") == strconv.Itoa(os.Getpid()); fd++ {
-		file := os.NewFile(uintptr(fd), "listener")
+	// Podman believes LISTEN_FDS whatever LISTEN_PID says, and would close that many of its own files.
+	const unsetEnv = true
+	for _, file := range activation.Files(unsetEnv) {
 		if l, err := net.FileListener(file); err == nil && sameAddress(l.Addr(), want) {
 			found = l
 		} else if err == nil { // The address has changed. This frees the port at once, and makes systemd drop the socket.
-			_ = syscall.Shutdown(fd, syscall.SHUT_RDWR)
+			_ = syscall.Shutdown(int(file.Fd()), syscall.SHUT_RDWR)
 			_ = l.Close()
 		}
 		_ = file.Close() // FileListener has made a copy, which tasks do not inherit.
-	}
-	// Podman believes LISTEN_FDS whatever LISTEN_PID says, and would close that many of its own files.
-	for _, name := range []string{"LISTEN_FDS", "LISTEN_PID", "LISTEN_FDNAMES"} {
-		_ = os.Unsetenv(name)
 	}
 	return found
 }

@@ -6,10 +6,10 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
-	"net"
 	"os"
-	"strconv"
 	"time"
+
+	"github.com/coreos/go-systemd/v22/daemon"
 )
 
 // Notifier sends notifications to systemd. The zero value discards them.
@@ -18,40 +18,21 @@ type Notifier struct {
 	watchdog time.Duration // systemd restarts the server after this long without a ping; 0 if disabled
 }
 
-// NewNotifier configures a Notifier from the environment of the process pid. Outside systemd it returns the zero
-// value.
-func NewNotifier(getenv func(string) string, pid int) (Notifier, error) {
-	socket := getenv("NOTIFY_SOCKET")
+// NewNotifier configures a Notifier from the environment. Outside systemd it returns the zero value.
+func NewNotifier() (Notifier, error) {
+	socket := os.Getenv("NOTIFY_SOCKET")
 	if socket == "" {
 		return Notifier{}, nil
 	}
 	if socket[0] != '/' && socket[0] != '@' {
 		return Notifier{}, fmt.Errorf("$NOTIFY_SOCKET is %q: expected a path or an abstract name (@...)", socket)
 	}
-	n := Notifier{send: func(state string) error { return sendDatagram(socket, state, nil) }}
-	usec := getenv("WATCHDOG_USEC")
-	if usec == "" {
-		return n, nil
-	}
-	us, err := strconv.ParseInt(usec, 10, 64)
-	if err != nil || us <= 0 {
-		return n, fmt.Errorf("$WATCHDOG_USEC is %q: expected microseconds", usec)
-	}
-	if watchedPID := getenv("WATCHDOG_PID"); watchedPID == "" || watchedPID == strconv.Itoa(pid) {
-		n.watchdog = time.Duration(us) * time.Microsecond
-	}
-	return n, nil
+	watchdog, err := daemon.SdWatchdogEnabled(false)
+	return Notifier{send: send, watchdog: watchdog}, err
 }
 
-// sendDatagram sends one message, with any descriptors in rights.
-// Like systemd, package net treats a leading @ as an abstract socket.
-func sendDatagram(socket, state string, rights []byte) error {
-	c, err := net.ListenUnixgram("unixgram", &net.UnixAddr{}) // WriteMsgUnix refuses a connected socket.
-	if err != nil {
-		return fmt.Errorf("cannot notify systemd: %w", err)
-	}
-	defer c.Close()
-	if _, _, err := c.WriteMsgUnix([]byte(state), rights, &net.UnixAddr{Name: socket, Net: "unixgram"}); err != nil {
+func send(state string) error {
+	if _, err := daemon.SdNotify(false, state); err != nil {
 		return fmt.Errorf("cannot notify systemd: %w", err)
 	}
 	return nil
@@ -86,7 +67,7 @@ func (n Notifier) Watch(ctx context.Context, alive func(context.Context) error, 
 			return
 		}
 		if err == nil {
-			err = n.notify("WATCHDOG=1")
+			err = n.notify(daemon.SdNotifyWatchdog)
 		}
 		if err != nil {
 			onError(err)
@@ -107,7 +88,7 @@ func Serving(ctx context.Context, alive func(context.Context) error, url string,
 			log.Warn("the systemd watchdog may restart the server", "err", err)
 		}
 	}
-	n, err := NewNotifier(os.Getenv, os.Getpid())
+	n, err := NewNotifier()
 	warn(err)
 	warn(n.Ready("serving on " + url))
 	go n.Watch(ctx, alive, warn)
@@ -116,7 +97,5 @@ func Serving(ctx context.Context, alive func(context.Context) error, url string,
 
 // ExtendTimeout asks systemd for more time to stop than the unit allows (sd_notify(3)).
 func ExtendTimeout(d time.Duration) {
-	if socket := os.Getenv("NOTIFY_SOCKET"); socket != "" {
-		_ = sendDatagram(socket, fmt.Sprint("EXTEND_TIMEOUT_USEC=", d.Microseconds()), nil) // The unit's own limit then applies.
-	}
+	_ = send(fmt.Sprint("EXTEND_TIMEOUT_USEC=", d.Microseconds())) // The unit's own limit then applies.
 }

@@ -6,13 +6,19 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"strconv"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 )
 
-func env(kv map[string]string) func(string) string { return func(k string) string { return kv[k] } }
+func notifierWith(t *testing.T, env map[string]string) (Notifier, error) {
+	for _, name := range []string{"NOTIFY_SOCKET", "WATCHDOG_USEC", "WATCHDOG_PID"} {
+		t.Setenv(name, env[name])
+	}
+	return NewNotifier()
+}
 
 // TestDatagrams listens as systemd does, on a path and on an abstract name.
 func TestDatagrams(t *testing.T) {
@@ -26,7 +32,7 @@ func TestDatagrams(t *testing.T) {
 		if err != nil {
 			t.Skipf("no such socket here: %s", err)
 		}
-		n, err := NewNotifier(env(map[string]string{"NOTIFY_SOCKET": name}), 1)
+		n, err := notifierWith(t, map[string]string{"NOTIFY_SOCKET": name})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -49,17 +55,17 @@ func TestDatagrams(t *testing.T) {
 }
 
 func TestEnvironment(t *testing.T) {
-	n, err := NewNotifier(env(nil), 1)
+	n, err := notifierWith(t, nil)
 	if err := errors.Join(err, n.Ready("x"), n.Stopping()); err != nil {
 		t.Error(err)
 	}
 	n.Watch(t.Context(), nil, nil) // This returns at once.
 	for _, kv := range []map[string]string{{"NOTIFY_SOCKET": "vsock:2:1"}, {"NOTIFY_SOCKET": "@x", "WATCHDOG_USEC": "soon"}, {"NOTIFY_SOCKET": "@x", "WATCHDOG_USEC": "-1"}} {
-		if _, err := NewNotifier(env(kv), 1); err == nil {
+		if _, err := notifierWith(t, kv); err == nil {
 			t.Errorf("%v: no error", kv)
 		}
 	}
-	other, err := NewNotifier(env(map[string]string{"NOTIFY_SOCKET": "@x", "WATCHDOG_USEC": "1000000", "WATCHDOG_PID": "7"}), 1)
+	other, err := notifierWith(t, map[string]string{"NOTIFY_SOCKET": "@x", "WATCHDOG_USEC": "1000000", "WATCHDOG_PID": strconv.Itoa(os.Getpid() + 1)})
 	if err != nil || other.watchdog != 0 {
 		t.Errorf("the watchdog of another PID is enabled: %v, %v", other.watchdog, err)
 	}
@@ -120,8 +126,8 @@ var (
 )
 
 func TestWatchdogTimeout(t *testing.T) {
-	for _, pid := range []string{"", "7"} {
-		n, err := NewNotifier(env(map[string]string{"NOTIFY_SOCKET": "@x", "WATCHDOG_USEC": "1000000", "WATCHDOG_PID": pid}), 7)
+	for _, pid := range []string{"", strconv.Itoa(os.Getpid())} {
+		n, err := notifierWith(t, map[string]string{"NOTIFY_SOCKET": "@x", "WATCHDOG_USEC": "1000000", "WATCHDOG_PID": pid})
 		if err != nil || n.watchdog != time.Second {
 			t.Errorf("WATCHDOG_PID=%s: got %s, %v", pid, n.watchdog, err)
 		}
