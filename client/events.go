@@ -1,7 +1,7 @@
 package client
 
 import (
-	"bufio"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -9,8 +9,9 @@ import (
 	"io"
 	"iter"
 	"net/http"
-	"strings"
 	"time"
+
+	"github.com/tmaxmax/go-sse"
 
 	"github.com/gpupool/gpupool/client/apitype"
 )
@@ -20,7 +21,7 @@ const (
 	readTimeout = 45 * time.Second
 	// reconnectFor bounds the attempts after the stream was lost.
 	reconnectFor = time.Minute
-	maxLine      = 16 << 20 // bytes; JSON may write each byte of a request as six
+	maxEvent     = 16 << 20 // bytes; JSON may write each byte of a request as six
 )
 
 // EventQuery selects events. The zero value follows all events from now on.
@@ -123,44 +124,43 @@ func (s *stream) connect(ctx context.Context) error {
 	})
 }
 
-// read parses server-sent events: lines of "field: value", and a blank line after each event.
-func (s *stream) read(r io.Reader, onLine func()) error {
-	lines := bufio.NewScanner(r)
-	lines.Buffer(make([]byte, 0, 64<<10), maxLine)
-	id := s.last
-	var data []string
-	for lines.Scan() {
-		onLine()
-		field, value, _ := strings.Cut(lines.Text(), ":")
-		value = strings.TrimPrefix(value, " ")
-		switch {
-		case lines.Text() == "":
-			s.last = id
-			if data == nil {
-				continue
-			}
-			var ev apitype.Event
-			if err := json.Unmarshal([]byte(strings.Join(data, "\n")), &ev); err != nil {
-				return &Error{
-					Status: http.StatusOK,
-					Code:   codeUnexpected,
-					Title:  "unreadable event",
-					cause:  err,
-					Detail: fmt.Sprintf("cannot read event %s: %s; is the server of this version?", id, err),
-				}
-			}
-			data = nil
-			if !s.yield(ev, nil) {
-				return errStop
-			}
-		case field == "id":
-			id = value
-		case field == "data":
-			data = append(data, value)
-		}
+// watchedReader reports each arrival of data, including keepalives, which are not events.
+type watchedReader struct {
+	io.Reader
+	onData func()
+}
+
+func (w watchedReader) Read(p []byte) (int, error) {
+	n, err := w.Reader.Read(p)
+	if n > 0 {
+		w.onData()
 	}
-	if err := lines.Err(); err != nil {
-		return err
+	return n, err
+}
+
+// read yields the server-sent events of one connection.
+func (s *stream) read(r io.Reader, onData func()) error {
+	for sent, err := range sse.Read(watchedReader{r, onData}, &sse.ReadConfig{MaxEventSize: maxEvent}) {
+		if err != nil {
+			return err
+		}
+		s.last = cmp.Or(sent.LastEventID, s.last)
+		if sent.Data == "" { // It only says where to resume.
+			continue
+		}
+		var ev apitype.Event
+		if err := json.Unmarshal([]byte(sent.Data), &ev); err != nil {
+			return &Error{
+				Status: http.StatusOK,
+				Code:   codeUnexpected,
+				Title:  "unreadable event",
+				cause:  err,
+				Detail: fmt.Sprintf("cannot read event %s: %s; is the server of this version?", s.last, err),
+			}
+		}
+		if !s.yield(ev, nil) {
+			return errStop
+		}
 	}
 	if s.past {
 		return errStop

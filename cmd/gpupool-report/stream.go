@@ -1,7 +1,6 @@
 package main
 
 import (
-	"bufio"
 	"bytes"
 	"context"
 	"encoding/json"
@@ -11,6 +10,8 @@ import (
 	"net/http"
 	"strings"
 	"time"
+
+	"github.com/tmaxmax/go-sse"
 
 	"github.com/gpupool/gpupool/internal/models/slo"
 )
@@ -66,7 +67,7 @@ func (s *server) ask(ctx context.Context, r request) answer {
 func readAnswer(events io.Reader, began time.Time) answer {
 	a := answer{Stream: slo.Stream{TTFTLimit: ttftLimit, ITLLimit: itlLimit}, err: errors.New("the answer was cut off")}
 	var text strings.Builder
-	for lines := bufio.NewScanner(events); lines.Scan(); {
+	for event, err := range sse.Read(events, nil) {
 		var chunk struct {
 			Error   json.RawMessage
 			Choices []struct {
@@ -74,9 +75,8 @@ func readAnswer(events io.Reader, began time.Time) answer {
 				FinishReason string `json:"finish_reason"`
 			}
 		}
-		data, isEvent := bytes.CutPrefix(lines.Bytes(), []byte("data:"))
 		switch {
-		case !isEvent || json.Unmarshal(data, &chunk) != nil:
+		case err != nil || json.Unmarshal([]byte(event.Data), &chunk) != nil:
 		case len(chunk.Choices) > 0:
 			a.Add(time.Since(began), 0, 1)
 			text.WriteString(chunk.Choices[0].Text)

@@ -1,12 +1,13 @@
 package serving
 
 import (
-	"bufio"
-	"bytes"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
+	"strings"
+
+	"github.com/tmaxmax/go-sse"
 )
 
 // chunk is one event of a streamed chat completion.
@@ -32,17 +33,17 @@ type chunk struct {
 // there is none.
 func ReadChat(body io.Reader, onToken func(text string)) (promptTokens, outputTokens int, _ error) {
 	finished := false
-	lines := bufio.NewScanner(body)
-	lines.Buffer(nil, 4<<20)
-	for lines.Scan() {
-		data, isData := bytes.CutPrefix(lines.Bytes(), []byte("data:"))
-		data = bytes.TrimSpace(data)
-		finished = finished || string(data) == "[DONE]"
-		if !isData || len(data) == 0 || string(data) == "[DONE]" {
+	for event, err := range sse.Read(body, &sse.ReadConfig{MaxEventSize: 4 << 20}) {
+		if err != nil {
+			return 0, 0, fmt.Errorf("the stream broke off: %w", err)
+		}
+		data := strings.TrimSpace(event.Data)
+		finished = finished || data == "[DONE]"
+		if data == "" || data == "[DONE]" {
 			continue
 		}
 		var c chunk
-		if err := json.Unmarshal(data, &c); err != nil || c.Error != nil {
+		if err := json.Unmarshal([]byte(data), &c); err != nil || c.Error != nil {
 			return 0, 0, fmt.Errorf("the stream failed: %.300s", data)
 		}
 		promptTokens, outputTokens = max(promptTokens, c.Usage.Prompt), max(outputTokens, c.Usage.Completion)
@@ -53,10 +54,7 @@ func ReadChat(body io.Reader, onToken func(text string)) (promptTokens, outputTo
 			}
 		}
 	}
-	switch {
-	case lines.Err() != nil:
-		return 0, 0, fmt.Errorf("the stream broke off: %w", lines.Err())
-	case !finished:
+	if !finished {
 		return 0, 0, errors.New("the response is not a complete event stream")
 	}
 	return promptTokens, outputTokens, nil
