@@ -91,8 +91,8 @@ func (o *Options) takeSample(ctx context.Context, reusePIDs bool, processes []*p
 		}
 		p.knownPIDs.Store(&pids)
 		for _, pid := range pids {
-			status := proc.ReadCounters(proc.Path(pid, "status"))
-			hostKiB += status["RssAnon:"] + max(status["RssShmem:"]-cacheKiB, 0)
+			status := proc.Status(pid)
+			hostKiB += int64(status.RssAnon>>10) + max(int64(status.RssShmem>>10)-cacheKiB, 0)
 			u.cpu += proc.CPUTime(pid)
 			u.waitsForDisk = u.waitsForDisk || proc.State(pid) == "D" // State D is uninterruptible sleep.
 			for i, d := range s.devices {

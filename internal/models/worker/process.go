@@ -219,8 +219,7 @@ func (p *process) quickPIDs() (all []int) {
 		return p.pids()
 	}
 	for _, pid := range *known {
-		// stat[2] is the process group, and stat[0] below is the state, where Z is a zombie.
-		if stat := proc.Stat(pid); len(stat) > 2 && stat[2] == strconv.Itoa(p.cmd.Process.Pid) && !slices.Contains(all, pid) {
+		if stat := proc.Stat(pid); stat != nil && stat.PGRP == p.cmd.Process.Pid && !slices.Contains(all, pid) {
 			all = append(append(all, pid), proc.Descendants(pid)...)
 		}
 	}

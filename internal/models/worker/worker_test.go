@@ -34,7 +34,7 @@ func TestSlowStart(t *testing.T) {
 	}
 	suspended := h.move(slow, asleep)
 	h.eventually("the other engine to stop", func() bool { return len(h.report().Engines) == 1 })
-	if pids := proc.ScanDescendants(os.Getpid()); !suspended.StartSuspended || suspended.CanSleep || len(pids) != 1 || proc.Stat(pids[0])[0] != "T" {
+	if pids := proc.ScanDescendants(os.Getpid()); !suspended.StartSuspended || suspended.CanSleep || len(pids) != 1 || proc.State(pids[0]) != "T" {
 		t.Errorf("got %+v and processes %v, want one frozen process that is not ready", suspended, pids)
 	}
 	if err := os.WriteFile(ready, nil, 0o600); err != nil {
@@ -251,7 +251,7 @@ func TestRefreeze(t *testing.T) {
 		t.Fatalf("got processes %v, want one that can be continued", pids)
 	}
 	h.woken <- syscall.SIGCONT
-	h.eventually("the engine to be frozen", func() bool { return proc.Stat(pids[0])[0] == "T" })
+	h.eventually("the engine to be frozen", func() bool { return proc.State(pids[0]) == "T" })
 }
 
 // TestReconnect: a new client ends the line that the last one left half-written, and gets a report.

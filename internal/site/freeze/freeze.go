@@ -6,7 +6,6 @@ import (
 	"context"
 	"errors"
 	"slices"
-	"strconv"
 	"syscall"
 	"time"
 
@@ -81,15 +80,14 @@ func (p Processes) Undo(ctx context.Context) error {
 // until the next call.
 func (p Processes) sendStop() (running int) {
 	all := p.List()
-	uninterruptible := map[string]bool{}
+	uninterruptible := map[int]bool{}
 	for _, pid := range all {
-		// st[0] is the state from /proc/PID/stat, and st[1] is the parent's PID. T and t mean stopped, Z and X dead,
-		// and D uninterruptible sleep.
-		switch st := proc.Stat(pid); {
-		case len(st) < 2 || slices.Contains([]string{"T", "t", "Z", "X"}, st[0]):
+		// T and t mean stopped, Z and X dead, and D uninterruptible sleep.
+		switch proc.State(pid) {
+		case "", "T", "t", "Z", "X":
 			continue
-		case st[0] == "D":
-			uninterruptible[strconv.Itoa(pid)] = true
+		case "D":
+			uninterruptible[pid] = true
 		}
 		running++
 		proc.Signal(syscall.SIGSTOP, pid)
@@ -97,7 +95,7 @@ func (p Processes) sendStop() (running int) {
 
 	// Continue the stopped children of parents in uninterruptible sleep, since those parents may be in vfork.
 	for _, pid := range all {
-		if st := proc.Stat(pid); len(st) > 1 && st[0] == "T" && uninterruptible[st[1]] {
+		if st := proc.Stat(pid); st != nil && st.State == "T" && uninterruptible[st.PPID] {
 			proc.Signal(syscall.SIGCONT, pid)
 		}
 	}

@@ -32,9 +32,9 @@ func TestFreezeAndThaw(t *testing.T) {
 		return []int{pid}
 	}}
 	if err := p.Freeze(t.Context()); err != nil || !proc.Stopped(pid) {
-		t.Errorf("after Freeze the state is %s: %v", proc.Stat(pid)[0], err)
+		t.Errorf("after Freeze the state is %s: %v", proc.State(pid), err)
 	}
 	if err := p.Thaw(t.Context(), nil, nil); err != nil || proc.Stopped(pid) {
-		t.Errorf("after Thaw the state is %s: %v", proc.Stat(pid)[0], err)
+		t.Errorf("after Thaw the state is %s: %v", proc.State(pid), err)
 	}
 }

@@ -4,6 +4,8 @@ import (
 	"os"
 	"strconv"
 	"strings"
+
+	"github.com/prometheus/procfs"
 )
 
 // Path returns the path of a file in /proc/PID, such as "status".
@@ -24,7 +26,7 @@ func ReadInt(path string) int {
 	return n
 }
 
-// ReadCounters parses a file such as /proc/meminfo, whose lines start with a name and a number.
+// ReadCounters parses a file such as a cgroup's memory.stat, whose lines start with a name and a number.
 func ReadCounters(path string) map[string]int64 { return ParseCounters(readFile(path)) }
 
 // ParseCounters is ReadCounters for a file's content.
@@ -38,8 +40,30 @@ func ParseCounters(text string) map[string]int64 {
 	return counters
 }
 
+// Memory is the host's memory. A figure is 0 if the kernel does not report it.
+type Memory struct{ TotalMiB, AvailableMiB int64 }
+
+// ReadMemory reads meminfo in dir, which is where /proc is mounted.
+func ReadMemory(dir string) (m Memory, err error) {
+	fs, err := procfs.NewFS(dir)
+	if err != nil {
+		return m, err
+	}
+	info, err := fs.Meminfo()
+	if info.MemTotal != nil {
+		m.TotalMiB = int64(*info.MemTotal >> 10)
+	}
+	if info.MemAvailable != nil {
+		m.AvailableMiB = int64(*info.MemAvailable >> 10)
+	}
+	return m, err
+}
+
 // HostMemoryMiB returns the size of the host's memory, or 0 where there is no /proc.
-func HostMemoryMiB() int64 { return ReadCounters("/proc/meminfo")["MemTotal:"] >> 10 }
+func HostMemoryMiB() int64 {
+	m, _ := ReadMemory("/proc")
+	return m.TotalMiB
+}
 
 // BootID returns an ID that changes whenever saved PIDs become invalid: at a reboot, and at a restart of the container
 // in which gpupool runs.

@@ -1,17 +1,16 @@
 package proc
 
 import (
-	"cmp"
 	"context"
-	"encoding/hex"
 	"errors"
 	"net"
 	"os"
 	"slices"
 	"strconv"
-	"strings"
 	"syscall"
 	"time"
+
+	"github.com/prometheus/procfs"
 )
 
 // Listener is a listening TCP socket.
@@ -29,7 +28,7 @@ func Listening(pids []int) []Listener {
 		return nil
 	}
 	holders := SocketHolders(pids)
-	return slices.DeleteFunc(listeners(Path(pids[0], "net")), func(l Listener) bool { return holders[l.inode] == nil })
+	return slices.DeleteFunc(listeners(Path(pids[0], "")), func(l Listener) bool { return holders[l.inode] == nil })
 }
 
 // IsHeldBy reports whether one of the processes still has the socket open. That is far cheaper than listing sockets
@@ -46,7 +45,7 @@ func PortOwners(port int) (uids []int) {
 	} else if errors.Is(err, syscall.ECONNREFUSED) {
 		return nil
 	}
-	for _, l := range listeners("/proc/self/net") {
+	for _, l := range listeners("/proc/self") {
 		if l.Port == port {
 			uids = append(uids, l.uid)
 		}
@@ -54,42 +53,36 @@ func PortOwners(port int) (uids []int) {
 	return uids
 }
 
-// listeners lists the listening TCP sockets of the network namespace that netDir (/proc/PID/net) describes.
-func listeners(netDir string) (out []Listener) {
-	for line := range strings.Lines(readFile(netDir+"/tcp") + readFile(netDir+"/tcp6")) {
-		if l, ok := parseListener(line); ok {
-			out = append(out, l)
-		}
+// The states of a TCP socket, from linux/include/net/tcp_states.h.
+const established, listening = 1, 10
+
+// sockets lists the TCP sockets in the network namespace of the process that dir (/proc/PID) describes.
+func sockets(dir string) procfs.NetTCP {
+	fs, err := procfs.NewFS(dir)
+	if err != nil {
+		return nil
 	}
-	return out
+	v4, _ := fs.NetTCP()  // The process may have exited.
+	v6, _ := fs.NetTCP6() // IPv6 may be disabled.
+	return append(v4, v6...)
 }
 
-// parseListener reads a line of /proc/net/tcp: "0: 0100007F:1F90 00000000:0000 0A … uid … inode …".
-func parseListener(line string) (l Listener, ok bool) {
-	const listening = "0A"
-	f := strings.Fields(line)
-	if len(f) < 10 || f[3] != listening {
-		return l, false
-	}
-	addr, hexPort, _ := strings.Cut(f[1], ":")
-	ip, err1 := hex.DecodeString(addr)
-	port, err2 := strconv.ParseUint(hexPort, 16, 16)
-	uid, err3 := strconv.Atoi(f[7])
-	inode, err4 := strconv.ParseUint(f[9], 10, 32)
-	if cmp.Or(err1, err2, err3, err4) != nil || len(ip)%4 != 0 {
-		return l, false
-	}
-	for word := range slices.Chunk(ip, 4) { // The kernel prints each word in the machine's order, little-endian.
-		slices.Reverse(word)
-	}
-	l = Listener{IP: ip, Port: int(port), uid: uid, inode: uint32(inode)}
-	if l.IP.IsUnspecified() {
-		l.IP = net.IPv4(127, 0, 0, 1)
-		if len(ip) == net.IPv6len {
-			l.IP = net.IPv6loopback
+// listeners returns those of sockets that listen.
+func listeners(dir string) (out []Listener) {
+	for _, s := range sockets(dir) {
+		if s.St != listening {
+			continue
 		}
+		l := Listener{IP: s.LocalAddr, Port: int(s.LocalPort), uid: int(s.UID), inode: uint32(s.Inode)}
+		if l.IP.IsUnspecified() {
+			l.IP = net.IPv4(127, 0, 0, 1)
+			if len(s.LocalAddr) == net.IPv6len {
+				l.IP = net.IPv6loopback
+			}
+		}
+		out = append(out, l)
 	}
-	return l, true
+	return out
 }
 
 // NetNamespace names the network namespace of a process, or returns "" if it has exited.
@@ -101,17 +94,10 @@ func NetNamespace(pid int) string {
 // Connections returns the inodes of the established TCP sockets in this process's network namespace, by the local port
 // that they are connected to. It is empty without /proc.
 func Connections() map[int][]string {
-	const established = "01"
 	byPort := map[int][]string{}
-	for line := range strings.Lines(readFile("/proc/self/net/tcp") + readFile("/proc/self/net/tcp6")) {
-		f := strings.Fields(line)
-		if len(f) < 10 || f[3] != established {
-			continue
-		}
-		from, _, _ := strings.Cut(f[1], ":")
-		to, hexPort, _ := strings.Cut(f[2], ":")
-		if port, err := strconv.ParseUint(hexPort, 16, 16); err == nil && from == to {
-			byPort[int(port)] = append(byPort[int(port)], f[9])
+	for _, s := range sockets("/proc/self") {
+		if port := int(s.RemPort); s.St == established && s.LocalAddr.Equal(s.RemAddr) {
+			byPort[port] = append(byPort[port], strconv.FormatUint(s.Inode, 10))
 		}
 	}
 	return byPort

@@ -9,24 +9,35 @@ import (
 	"strconv"
 	"strings"
 	"syscall"
+
+	"github.com/prometheus/procfs"
 )
 
-// Stat returns the fields of /proc/PID/stat after the name: the state, the parent, the process group and
-// so on. It returns nil if there is no such process.
-func Stat(pid int) []string { return statFields(Read(pid, "stat")) }
-
-// statFields skips the name, which may hold blanks and parentheses.
-func statFields(stat string) []string {
-	if stat == "" {
+// Stat returns the content of /proc/PID/stat, or nil if there is no such process.
+func Stat(pid int) *procfs.ProcStat {
+	p, err := procfs.NewProc(pid)
+	if err != nil {
 		return nil
 	}
-	return strings.Fields(stat[strings.LastIndexByte(stat, ')')+1:])
+	stat, err := p.Stat()
+	if err != nil {
+		return nil
+	}
+	return &stat
+}
+
+// Status returns the content of /proc/PID/status, or the zero value if there is no such process.
+func Status(pid int) (status procfs.ProcStatus) {
+	if p, err := procfs.NewProc(pid); err == nil {
+		status, _ = p.NewStatus() // It may have exited.
+	}
+	return status
 }
 
 // State returns a process's state as ps shows it, such as "R" or "T", or "" if there is no such process.
 func State(pid int) string {
-	if f := Stat(pid); len(f) > 0 {
-		return f[0]
+	if s := Stat(pid); s != nil {
+		return s.State
 	}
 	return ""
 }
@@ -34,8 +45,8 @@ func State(pid int) string {
 // Parent returns a process's parent, and whether the process was forked without executing a program since.
 func Parent(pid int) (parent int, forked bool) {
 	const forkNoExec = 0x40 // PF_FORKNOEXEC in linux/sched.h
-	if f := parseInts(Stat(pid)); len(f) > 5 {
-		return f[0], f[5]&forkNoExec != 0
+	if s := Stat(pid); s != nil {
+		return s.PPID, s.Flags&forkNoExec != 0
 	}
 	return 0, false
 }
@@ -65,10 +76,10 @@ func WithEnv(variable, value string) []int {
 
 // StartTime returns when a process started, in clock ticks since the boot, or 0 if there is no such process.
 func StartTime(pid int) (ticks uint64) {
-	if f := Stat(pid); len(f) > 19 {
-		ticks, _ = strconv.ParseUint(f[19], 10, 64)
+	if s := Stat(pid); s != nil {
+		return s.Starttime
 	}
-	return ticks
+	return 0
 }
 
 // All lists all processes.
@@ -99,9 +110,8 @@ func parseInts(words []string) (out []int) {
 func ScanDescendants(root int) []int {
 	children := map[int][]int{}
 	for _, pid := range All() {
-		if f := Stat(pid); len(f) > 1 && f[0] != "Z" {
-			parent, _ := strconv.Atoi(f[1]) // The kernel writes a number.
-			children[parent] = append(children[parent], pid)
+		if s := Stat(pid); s != nil && s.State != "Z" {
+			children[s.PPID] = append(children[s.PPID], pid)
 		}
 	}
 	return walkBreadthFirst(children, children[root])
@@ -147,8 +157,8 @@ func walkBreadthFirst(children map[int][]int, queue []int) (out []int) {
 
 // ResidentKiB returns a process's resident memory without the page cache, which the kernel can drop.
 func ResidentKiB(pid int) int64 {
-	status := ReadCounters(Path(pid, "status"))
-	return status["RssAnon:"] + status["RssShmem:"]
+	status := Status(pid)
+	return int64(status.RssAnon+status.RssShmem) >> 10
 }
 
 // CatchesOrIgnores reports whether a process catches or ignores a signal.

@@ -7,6 +7,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/prometheus/procfs"
 )
 
 // Descendants is like ScanDescendants, but reads only the processes in root's subtree. It may miss a process that is
@@ -34,13 +36,12 @@ func Children(pid, thread int) []int {
 const clockTick = 10 * time.Millisecond
 
 // CPUTime is the CPU time of a process and of the children that it has reaped.
-func CPUTime(pid int) (sum time.Duration) {
-	if f := Stat(pid); len(f) > 14 {
-		for _, ticks := range parseInts(f[11:15]) { // utime, stime, cutime, cstime
-			sum += time.Duration(ticks) * clockTick
-		}
+func CPUTime(pid int) time.Duration {
+	s := Stat(pid)
+	if s == nil {
+		return 0
 	}
-	return sum
+	return (time.Duration(s.UTime+s.STime) + time.Duration(s.CUTime+s.CSTime)) * clockTick
 }
 
 // RunnableTime is how long the main thread of a process has run or waited for a CPU.
@@ -52,16 +53,17 @@ func RunnableTime(pid int) time.Duration {
 
 // HasActiveThread reports whether a thread of a process runs, waits for a CPU or waits for a disk.
 func HasActiveThread(pid int) bool {
-	return slices.ContainsFunc(readDirNames(Path(pid, "task")), func(thread string) bool {
-		f := statFields(Read(pid, "task/"+thread+"/stat"))
-		return len(f) > 0 && (f[0] == "R" || f[0] == "D")
+	threads, _ := procfs.AllThreads(pid) // It may have exited.
+	return slices.ContainsFunc(threads, func(thread procfs.Proc) bool {
+		s, _ := thread.Stat()
+		return s.State == "R" || s.State == "D"
 	})
 }
 
 // Stopped reports whether a signal has stopped a process, or it has exited.
 func Stopped(pid int) bool {
-	f := Stat(pid)
-	return len(f) == 0 || strings.ContainsAny(f[0], "TtZX") // stopped, stopped by a tracer, zombie or dead
+	state := State(pid)
+	return state == "" || strings.ContainsAny(state, "TtZX") // stopped, stopped by a tracer, zombie or dead
 }
 
 // HasMapped reports whether a process has mapped a file whose path contains name.

@@ -88,12 +88,8 @@ func blockingProcesses(tenant string, procs []protocol.Process) []protocol.Proce
 // listed a moment ago would appear foreign.
 func exiting(pid int) bool {
 	const pfExiting = 0x4 // in the flags of /proc/PID/stat; include/linux/sched.h
-	f := proc.Stat(pid)
-	if len(f) < 7 {
-		return false
-	}
-	flags, err := strconv.ParseUint(f[6], 10, 64)
-	return err == nil && flags&pfExiting != 0
+	stat := proc.Stat(pid)
+	return stat != nil && stat.Flags&pfExiting != 0
 }
 
 // allProcs lists the processes on a GPU and on its MIG instances.

@@ -64,7 +64,8 @@ func (m *MemoryMonitor) Memory(ctx context.Context, ids []string) (devices []Dev
 			d := deviceMemory(g.UUID, g.MemoryMiB, r.State.UsedMiB, r.State.Procs)
 			d.ReservedMiB = g.ReservedMiB
 			if g.Unified && memoryByName(g.Name) == 0 {
-				d.shareWithHost(proc.ReadCounters("/proc/meminfo"))
+				host, _ := proc.ReadMemory("/proc") // Wherever there is a GPU, there is /proc.
+				d.shareWithHost(host)
 			}
 			devices = append(devices, d)
 		}
@@ -85,10 +86,10 @@ func (m *MemoryMonitor) Memory(ctx context.Context, ids []string) (devices []Dev
 
 // shareWithHost describes a GPU such as the GB10, which allocates from the host's memory. Running out of that stalls the
 // whole machine, so a part is reserved for the system, and for the processes of an engine that is not measured yet.
-func (d *DeviceMemory) shareWithHost(meminfo map[string]int64) {
+func (d *DeviceMemory) shareWithHost(host proc.Memory) {
 	d.Unified = true
-	d.TotalMiB = meminfo["MemTotal:"] >> 10
-	d.UsedMiB = max(d.UsedMiB, d.TotalMiB-cmp.Or(meminfo["MemAvailable:"]>>10, d.TotalMiB))
+	d.TotalMiB = host.TotalMiB
+	d.UsedMiB = max(d.UsedMiB, d.TotalMiB-cmp.Or(host.AvailableMiB, d.TotalMiB))
 	d.ReservedMiB = d.TotalMiB / 16
 }
 

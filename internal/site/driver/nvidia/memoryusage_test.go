@@ -6,6 +6,8 @@ import (
 	"maps"
 	"path/filepath"
 	"testing"
+
+	"github.com/gpupool/gpupool/internal/site/proc"
 )
 
 // TestMemory: memory is measured for each whole GPU and MIG instance, and a fake device is not found.
@@ -37,7 +39,7 @@ func TestMemory(t *testing.T) {
 
 func TestUnifiedMemoryIsTheHosts(t *testing.T) {
 	d := DeviceMemory{UsedMiB: 100}
-	d.shareWithHost(map[string]int64{"MemTotal:": 1600 << 10, "MemAvailable:": 1000 << 10})
+	d.shareWithHost(proc.Memory{TotalMiB: 1600, AvailableMiB: 1000})
 	if d.TotalMiB != 1600 || d.UsedMiB != 600 || d.ReservedMiB != 100 {
 		t.Errorf("got %+v", d)
 	}

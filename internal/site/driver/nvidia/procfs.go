@@ -28,15 +28,14 @@ func bootID(root string) (string, error) {
 func hostResources(root string) (cpuMilli, memMiB int64, err error) {
 	info, _ := os.ReadFile(hostPath(root, "/proc/cpuinfo")) // Unlike NumCPU, this ignores CPU affinity.
 	cpus := int64(max(runtime.NumCPU(), strings.Count("\n"+string(info), "\nprocessor\t")))
-	total, err := procValue(root, "/proc/meminfo", "MemTotal:")
+	memory, err := proc.ReadMemory(hostPath(root, "/proc"))
 	if err != nil {
 		return 0, 0, fmt.Errorf("cannot read the size of host memory: %w", err)
 	}
-	if total == "" {
+	if memory.TotalMiB == 0 {
 		return 0, 0, errors.New("/proc/meminfo has no MemTotal")
 	}
-	kib, err := strconv.ParseInt(total, 10, 64)
-	return cpus * 1000, kib >> 10, err
+	return cpus * 1000, memory.TotalMiB, nil
 }
 
 // procValue returns the second word of the line that starts with a key, or "" if there is none.

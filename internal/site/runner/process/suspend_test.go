@@ -93,7 +93,7 @@ func TestCheckpoint(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if s := proc.Stat(all.List()[0]); s[0] == "T" {
+	if s := proc.State(all.List()[0]); s == "T" {
 		t.Error("the member is stopped although its suspend failed")
 	}
 	os.Remove(filepath.Join(dir, "fails")) //nolint:errcheck // it is there
@@ -104,7 +104,7 @@ func TestCheckpoint(t *testing.T) {
 	if got := r.PinnedDevices(id); got != nil {
 		t.Errorf("a single CUDA process is pinned to %v", got)
 	}
-	if s := proc.Stat(all.List()[0]); s[0] != "T" {
+	if s := proc.State(all.List()[0]); s != "T" {
 		t.Errorf("the member's process is in state %s, want stopped", s[0])
 	}
 	if err := r.Resume(ctx, id, []string{"GPU-0"}, []string{"GPU-7"}); err != nil {
