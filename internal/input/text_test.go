@@ -210,9 +210,9 @@ func TestSplitCommand(t *testing.T) {
 			t.Errorf("%q: got %q, %v, want %q", line, got, ok, want)
 		}
 	}
-	for _, line := range []string{"a | b", "a > f", "a $B", `a "$B"`, "a *.py", "a ~/f", "A=1 a", "a\nb", "a 'b", "a # b"} {
+	for _, line := range []string{"a | b", "a > f", "a $B", `a "$B"`, "a *.py", "a ~/f", "A=1 a", "a\nb", "a 'b", "a # b", strings.Repeat("$(", MaxFileBytes/2)} {
 		if got, ok := splitCommand(line, false); ok {
-			t.Errorf("%q needs a shell, and gives %q", line, got)
+			t.Errorf("%.60q needs a shell, and gives %q", line, got)
 		}
 	}
 }

@@ -12,6 +12,8 @@ var portVariable = lazyregexp.New(`^\$(PORT\b|\{PORT})`)
 // splitCommand splits a command line into words, with a shell's quotes and backslashes. It
 // reports false if the line needs a shell: for a pipe, a redirection, a variable, a pattern or
 // several commands. With keepPort, $PORT and ${PORT} are ordinary text.
+//
+// mvdan.cc/sh parses substitutions recursively, and overflows the stack on a file of "$(" that is within MaxFileBytes.
 func splitCommand(line string, keepPort bool) (words []string, ok bool) {
 	var word strings.Builder
 	var openQuote rune // 0 outside quotes

@@ -53,6 +53,8 @@ func (n *Node) Errorf(format string, args ...any) error {
 var strayNoBreakSpace = lazyregexp.New(`(?m)^[ \x{a0}]*(- )?[\w-]+:\x{a0}|^ *\x{a0}`)
 
 // ParseYAML parses one YAML or JSON document. An empty file gives a null scalar.
+//
+// go.yaml.in/yaml/v3 would need fewer guards, but it refuses %YAML 1.2, JSON's "\ud83d\ude00" and [http://host/?a=1].
 func ParseYAML(path string, b []byte) (root *Node, err error) {
 	text, err := documentText(path, b)
 	if err != nil {

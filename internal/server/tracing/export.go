@@ -22,8 +22,9 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// This file does the job of the OpenTelemetry SDK's batch processor and OTLP/HTTP exporter. The SDK would save
-// about 150 lines, but it links gRPC even for HTTP, which adds 4.3 MB to the binary.
+// This file does the job of the OpenTelemetry SDK's batch processor and OTLP/HTTP exporter. otlptracehttp 1.48 would
+// count fewer losses: it ignores a partial success that has no Content-Type, and otherwise gives the number of rejected
+// spans only in an internal type. It also drops a URL's query and credentials, and links gRPC, which adds 3.5 MB.
 
 // maxBatchSize is the maximum number of spans in one request.
 const maxBatchSize = 512
