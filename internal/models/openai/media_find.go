@@ -87,7 +87,12 @@ func unquote(value []byte) (text string) {
 // members yields all fields of a valid object, duplicates too, and nothing for any other value.
 func members(valid []byte) iter.Seq2[string, []byte] {
 	return func(yield func(string, []byte) bool) {
-		skim(valid, '{', func(key string, value []byte) bool { return yield(strings.ToLower(key), value) })
+		for field := range skim(valid, '{') {
+			end := closingQuote(field, 1) + 1
+			if !yield(fieldName(field[:end]), bytes.TrimLeft(field[end:], ": \t\r\n")) {
+				return
+			}
+		}
 	}
 }
 

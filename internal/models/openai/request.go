@@ -318,14 +318,14 @@ func writeOpening(w io.Writer, messages []byte) {
 		return
 	}
 	for message := range skimElements(messages) {
-		content := skimField(message, "content")
+		content := skimField(message, `"content"`)
 		if bytes.HasPrefix(content, []byte(`"`)) {
 			_, _ = w.Write(content)
 		}
 		for part := range skimElements(content) {
-			_, _ = w.Write(skimField(part, "text"))
+			_, _ = w.Write(skimField(part, `"text"`))
 		}
-		if string(skimField(message, "role")) == `"user"` {
+		if string(skimField(message, `"role"`)) == `"user"` {
 			return
 		}
 	}

@@ -230,17 +230,17 @@ func (r renamer) appendRenamed(out, b []byte) []byte {
 func appendWithModel(out, b, name []byte) (_ []byte, ok bool) {
 	top := bytes.TrimSpace(bytes.TrimPrefix(b, []byte("data:")))
 	offsetOf := func(part []byte) int { return cap(b) - cap(part) }
-	old := skimField(top, "model")
-	for _, parent := range []string{"message", "response"} { // in the events of Anthropic's API and of /v1/responses
+	old := skimField(top, `"model"`)
+	for _, parent := range []string{`"message"`, `"response"`} { // in the events of Anthropic's API and of /v1/responses
 		if old == nil {
-			old = skimField(skimField(top, parent), "model")
+			old = skimField(skimField(top, parent), `"model"`)
 		}
 	}
 	switch {
 	case old != nil:
 		at := offsetOf(old)
 		return append(append(append(out, b[:at]...), name...), b[at+len(old):]...), true
-	case skimField(top, "choices") != nil:
+	case skimField(top, `"choices"`) != nil:
 		at := offsetOf(top) + len("{")
 		return fmt.Appendf(out, `%s"model":%s,%s`, b[:at], name, b[at:]), true
 	}
