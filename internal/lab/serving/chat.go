@@ -1,13 +1,12 @@
 package serving
 
 import (
+	"bufio"
+	"bytes"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
-	"strings"
-
-	"github.com/tmaxmax/go-sse"
 )
 
 // chunk is one event of a streamed chat completion.
@@ -31,19 +30,21 @@ type chunk struct {
 // ReadChat reads a streamed chat completion, and calls onToken for each token as it arrives. Keep-alives and the chunk
 // that only announces the role are not tokens. It returns the token counts from the response's usage field, or 0 if
 // there is none.
+//
+// It reads lines, because go-sse would drop an error that is not followed by a blank line.
 func ReadChat(body io.Reader, onToken func(text string)) (promptTokens, outputTokens int, _ error) {
 	finished := false
-	for event, err := range sse.Read(body, &sse.ReadConfig{MaxEventSize: 4 << 20}) {
-		if err != nil {
-			return 0, 0, fmt.Errorf("the stream broke off: %w", err)
-		}
-		data := strings.TrimSpace(event.Data)
-		finished = finished || data == "[DONE]"
-		if data == "" || data == "[DONE]" {
+	lines := bufio.NewScanner(body)
+	lines.Buffer(nil, 4<<20)
+	for lines.Scan() {
+		data, isData := bytes.CutPrefix(lines.Bytes(), []byte("data:"))
+		data = bytes.TrimSpace(data)
+		finished = finished || string(data) == "[DONE]"
+		if !isData || len(data) == 0 || string(data) == "[DONE]" {
 			continue
 		}
 		var c chunk
-		if err := json.Unmarshal([]byte(data), &c); err != nil || c.Error != nil {
+		if err := json.Unmarshal(data, &c); err != nil || c.Error != nil {
 			return 0, 0, fmt.Errorf("the stream failed: %.300s", data)
 		}
 		promptTokens, outputTokens = max(promptTokens, c.Usage.Prompt), max(outputTokens, c.Usage.Completion)
@@ -54,7 +55,10 @@ func ReadChat(body io.Reader, onToken func(text string)) (promptTokens, outputTo
 			}
 		}
 	}
-	if !finished {
+	switch {
+	case lines.Err() != nil:
+		return 0, 0, fmt.Errorf("the stream broke off: %w", lines.Err())
+	case !finished:
 		return 0, 0, errors.New("the response is not a complete event stream")
 	}
 	return promptTokens, outputTokens, nil
