@@ -359,7 +359,7 @@ func TestXIDClearsAfterReset(t *testing.T) {
 func TestTempFileCleanup(t *testing.T) {
 	o := options(t, "one")
 	openSim(t, newSim("H100-80GB", 1), o)
-	for _, name := range []string{".machine.json-1", "parts/.7.1.0.json-22"} {
+	for _, name := range []string{".machine.json-1", ".machine.json3", "parts/.7.1.0.json-22"} {
 		if err := os.WriteFile(filepath.Join(o.Dir, name), []byte("{"), 0o600); err != nil {
 			t.Fatal(err)
 		}
@@ -367,6 +367,9 @@ func TestTempFileCleanup(t *testing.T) {
 	openSim(t, newSim("H100-80GB", 1), o)
 	if _, err := os.Stat(filepath.Join(o.Dir, ".machine.json-1")); err == nil || len(recordFiles(t, o.Dir)) > 0 {
 		t.Errorf("leftover records: %v; stat of the temporary file: %v", recordFiles(t, o.Dir), err)
+	}
+	if _, err := os.Stat(filepath.Join(o.Dir, ".machine.json3")); err == nil {
+		t.Error("a temporary file of renameio is left")
 	}
 }
 

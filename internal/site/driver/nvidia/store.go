@@ -114,7 +114,7 @@ func removeTempFiles(dir string) error {
 	if locked := syscall.Flock(int(d.Fd()), syscall.LOCK_EX|syscall.LOCK_NB) == nil; !locked {
 		return nil
 	}
-	names, err := filepath.Glob(filepath.Join(dir, ".*.json-*"))
+	names, err := filepath.Glob(filepath.Join(dir, ".*.json?*")) // renameio appends digits to the name.
 	for _, name := range names {
 		err = errors.Join(err, os.Remove(name))
 	}
