@@ -105,7 +105,7 @@ func TestCheckpoint(t *testing.T) {
 		t.Errorf("a single CUDA process is pinned to %v", got)
 	}
 	if s := proc.State(all.List()[0]); s != "T" {
-		t.Errorf("the member's process is in state %s, want stopped", s[0])
+		t.Errorf("the member's process is in state %s, want stopped", s)
 	}
 	if err := r.Resume(ctx, id, []string{"GPU-0"}, []string{"GPU-7"}); err != nil {
 		t.Fatal(err)
