@@ -109,9 +109,10 @@ func parseInts(words []string) (out []int) {
 // ScanDescendants lists the live descendants of root, parents before their children.
 func ScanDescendants(root int) []int {
 	children := map[int][]int{}
-	for _, pid := range All() {
-		if s := Stat(pid); s != nil && s.State != "Z" {
-			children[s.PPID] = append(children[s.PPID], pid)
+	all, _ := procfs.AllProcs() // Stat would cost three more system calls for each process. Without /proc there are none.
+	for _, p := range all {
+		if s, err := p.Stat(); err == nil && s.State != "Z" {
+			children[s.PPID] = append(children[s.PPID], p.PID)
 		}
 	}
 	return walkBreadthFirst(children, children[root])
