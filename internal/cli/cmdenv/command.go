@@ -44,7 +44,7 @@ func CompleteSchedulingFlags(c *cobra.Command) {
 
 // RegisterLabels adds the repeatable flag --label.
 func RegisterLabels(c *cobra.Command, labels *[]string) {
-	c.Flags().StringArrayVar(labels, "label", nil, "label KEY=VALUE, matched by idle exemptions (repeatable)")
+	c.Flags().StringArrayVar(labels, "label", nil, "label KEY=VALUE, which elastic.exempt can match (repeatable)")
 }
 
 // WithLabels parses KEY=VALUE texts and adds them to a map of labels, which may be nil.

@@ -73,11 +73,13 @@ Requests and the model list: default param preset strip upstream-name context-le
 	f.StringVar(&s.NextToken, "next-token", "", "inter-token latency SLO (default 100ms)")
 	f.StringVar(&s.TTL, "ttl", "", "stop its engines after this long without requests (default: when their memory is needed)")
 	f.StringVar(&s.StartTimeout, "start-timeout", "", "time for the engine to become ready, downloads included (default 30m)")
-	f.StringVar(&s.WaitTimeout, "wait-timeout", "", "time that a request may wait for an engine (default 5m)")
+	f.StringVar(&s.WaitTimeout, "wait-timeout", "",
+		"time that a request may wait, including a cold start; turns off load shedding (default: 5m, plus the start)")
 	f.StringVar(&s.StallTimeout, "stall-timeout", "",
 		"restart an engine after this long without progress, or none (default 1m; more if computing)")
 	f.BoolVar(&s.Unlisted, "unlisted", false, "leave it out of /v1/models")
-	f.IntVar(&s.ContextLength, "context-length", 0, "raise a context that gpupool chose; otherwise the most that /v1/models lists")
+	f.IntVar(&s.ContextLength, "context-length", 0,
+		"raise the context to this many tokens, if gpupool chose it; otherwise only cap the length that /v1/models lists")
 	f.StringVar(&s.UpstreamName, "upstream-name", "", "model name to send to the engine (default: the one that it lists)")
 	f.StringSliceVar(&s.StripParams, "strip", nil, "parameter to remove from each request")
 	f.StringArrayVar(&m.defaults, "default", nil, "parameter for each request that lacks it: KEY=JSON, or KEY=TEXT")
