@@ -45,6 +45,8 @@ func TestKubernetesRunOnNodes(t *testing.T) {
 		{"stalled reader", (*labCluster).cancelsDespiteStalledReader},
 		{"slow reader of exec", (*labCluster).drainsAfterExit},
 		{"server restart", (*labCluster).survivesRestart},
+		{"input across a restart", (*labCluster).reportsCutInput},
+		{"unread input", (*labCluster).ignoresUnreadInput},
 		{"gang", (*labCluster).runsGang},
 		{"shared homes", (*labCluster).runsAtHome},
 		{"model by source", (*labCluster).servesSource},
@@ -124,9 +126,11 @@ type background struct {
 	stdout, stderr harness.Buffer
 }
 
-func (c *labCluster) begin(args ...string) *background {
+func (c *labCluster) begin(args ...string) *background { return c.beginWithInput(nil, args...) }
+
+func (c *labCluster) beginWithInput(in io.Reader, args ...string) *background {
 	b := &background{cmd: c.typedBy(1, args...)}
-	b.cmd.Stdout, b.cmd.Stderr = &b.stdout, &b.stderr
+	b.cmd.Stdin, b.cmd.Stdout, b.cmd.Stderr = in, &b.stdout, &b.stderr
 	harness.Must(c.T, b.cmd.Start())
 	return b
 }
@@ -339,6 +343,69 @@ func (c *labCluster) survivesRestart() {
 	}
 	if got := gap.wait(); got.Code != 1 || !strings.HasSuffix(got.Stdout, "end\n") || !strings.Contains(got.Stderr, "output may be missing") {
 		c.T.Errorf("a gap must be reported: %s", got)
+	}
+}
+
+// openPipe returns a pipe with some text, whose writer stays open.
+func (c *labCluster) openPipe(text string) io.Reader {
+	r, w, err := os.Pipe()
+	harness.Must(c.T, err)
+	c.T.Cleanup(func() { _, _ = r.Close(), w.Close() })
+	_, err = w.WriteString(text)
+	harness.Must(c.T, err)
+	return r
+}
+
+// reportsCutInput: when the server's connection to a pod breaks, the runtime closes its stdin, and drops what it has buffered.
+func (c *labCluster) reportsCutInput() {
+	late := "read -r first; echo $first; " + awaitFile("up") + "echo on; sleep 1; wc -l"
+	cases := map[string]struct {
+		in     io.Reader
+		script string
+		isCut  bool
+	}{
+		"ends-meanwhile": {c.openPipe("1\n"), "cat", true},
+		"open":           {c.openPipe("1\n"), late, true},
+		"in-transit":     {strings.NewReader(numbered(1, 80_000)), late, true},
+		"delivered":      {strings.NewReader(numbered(1, 1000)), late, false},
+		"silent":         {c.openPipe(""), "echo 1; " + awaitFile("up"), false}, // as under ssh, or in CI
+	}
+	runs, pods := map[string]*background{}, map[string]string{}
+	for name, x := range cases {
+		runs[name] = c.beginWithInput(x.in, inBusybox(x.script, "--name", name)...)
+	}
+	for name, b := range runs {
+		c.until(name+" has written", func() bool { return b.stdout.String() == "1\n" })
+		pods[name] = c.podNamed(name)
+	}
+	c.killServer()
+	c.kubectl("-n", "gpupool", "wait", "pod", pods["ends-meanwhile"], "--for=jsonpath={.status.phase}=Succeeded", "--timeout=5m")
+	delete(pods, "ends-meanwhile")
+	c.startServer()
+	for _, pod := range pods {
+		c.touch(pod, "up")
+	}
+	for name, x := range cases {
+		got := runs[name].wait()
+		if (got.Code != 0) != x.isCut || strings.Contains(got.Stderr, "only part of its input") != x.isCut {
+			c.T.Errorf("%s: %s", name, got)
+		}
+		if name == "delivered" && got.Stdout != "1\non\n999\n" {
+			c.T.Errorf("%s: %s", name, got)
+		}
+	}
+}
+
+// ignoresUnreadInput: a program may end before its input does.
+func (c *labCluster) ignoresUnreadInput() {
+	var runs []*background
+	for range 8 {
+		runs = append(runs, c.beginWithInput(strings.NewReader(strings.Repeat("y\n", 20<<20)), inBusybox("head -n 100000 | wc -l")...))
+	}
+	for _, b := range runs {
+		if got := b.wait(); got.Code != 0 || got.Stdout != "100000\n" {
+			c.T.Error(got)
+		}
 	}
 }
 
