@@ -42,6 +42,10 @@ type Attachment struct {
 // input than the client can replay, which is 1 MiB.
 var ErrInputGone = errors.New("the task was restarted, and the input that it consumed cannot be replayed")
 
+// ErrInputCut is returned by [Client.Attach] once a task on Kubernetes has ended, if its result cannot be trusted: the
+// connection to its pod broke, as at a restart of the server, and the program took that for the end of its input.
+var ErrInputCut = errors.New("the connection to the task's pod broke, so it may have read only part of its input")
+
 // errRestarted ends the connection to a program that was restarted. Each attempt gets a new connection,
 // because input for the previous one may still be in flight.
 var errRestarted = errors.New("the task was restarted")
@@ -52,7 +56,7 @@ const minPause = 50 * time.Millisecond
 // Attach streams a task's output, and optionally its input, and returns nil when the task has ended.
 // After a broken connection or a server restart it reconnects, without a time limit, and resumes at
 // the same byte. It returns an error if ctx ends, if the server rejects the request, or with
-// [ErrInputGone].
+// [ErrInputGone] or [ErrInputCut].
 func (c *Client) Attach(ctx context.Context, id uint64, a Attachment) error {
 	x := &attachment{Attachment: a, c: c, id: id}
 	x.in.changed.L = &x.in.mu
@@ -75,8 +79,9 @@ func (c *Client) Attach(ctx context.Context, id uint64, a Attachment) error {
 		case err == nil || ctx.Err() != nil:
 			return ctx.Err()
 		case errors.Is(err, errRestarted):
+			x.delivered = 0
 			continue
-		case errors.Is(err, ErrInputGone):
+		case errors.Is(err, ErrInputGone), errors.Is(err, ErrInputCut):
 			return err
 		case isAPIError && x.Foreground && apiErr.Status == http.StatusForbidden: // The caller may still be allowed to watch.
 			x.Foreground = false
@@ -103,6 +108,8 @@ type attachment struct {
 	next apitype.Place // the position of the next output byte; its epoch is 0 before the first message
 	size *apitype.Size // the local terminal's size, once it has changed
 	in   inputBuffer
+
+	delivered int64 // the most input that a server has acknowledged for this attempt
 }
 
 // query returns the parameters of the next connection.
@@ -173,6 +180,9 @@ func (a *attachment) serveConnection(ctx context.Context, onConnected func()) er
 		if n.Lost && a.Lost != nil {
 			a.Lost()
 		}
+		if n.InputCut && a.in.mayBeMissed(a.delivered) {
+			return ErrInputCut
+		}
 		if n.From != nil { // the position of the output that follows
 			restarted := a.next.Epoch > 0 && n.From.Epoch > a.next.Epoch
 			if restarted && a.Again != nil {
@@ -184,6 +194,7 @@ func (a *attachment) serveConnection(ctx context.Context, onConnected func()) er
 			}
 		}
 		if n.In != nil { // how much input the program has read
+			a.delivered = max(a.delivered, n.In.At)
 			firstAck := !sending
 			if !a.in.acknowledge(*n.In, firstAck) {
 				return ErrInputGone
@@ -280,6 +291,19 @@ func (i *inputBuffer) acknowledge(t apitype.Taken, first bool) bool {
 		i.sent = i.acked
 	}
 	return true
+}
+
+// pipeSize is how much input a program's own pipe holds. Any more may wait in the proxies on the way to a pod, long after
+// the server has acknowledged it, and is lost with the connection.
+const pipeSize = 64 << 10
+
+// mayBeMissed reports whether a program may lack input, if its connection broke after some was delivered. A pipe that has
+// never had any is not meant for the program: ssh and CI runners leave such pipes open.
+func (i *inputBuffer) mayBeMissed(delivered int64) bool {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	total := i.start + int64(len(i.data))
+	return total > 0 && (!i.eof || total > min(delivered, pipeSize))
 }
 
 // send sends buffered input until the connection ends.

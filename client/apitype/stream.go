@@ -25,6 +25,8 @@ type Note struct {
 	Exit *Exit  `json:"exit,omitempty"`  // the exit status of an exec command
 	Why  string `json:"error,omitempty"` // why that command could not start; Exit then has a shell's code for it
 	Lost bool   `json:"lost,omitempty"`  // output that was due could not be delivered
+	// InputCut follows all output. A broken connection closed the program's input, which it took for the end of that.
+	InputCut bool `json:"input_cut,omitempty"`
 }
 
 // Place is a position in a task's output, at which a client can resume after a reconnect.

@@ -85,10 +85,13 @@ func (a *app) runAttached(ctx context.Context, api *client.Client, spec apitype.
 		a.PrintErrf("to download its files: gpupool task fetch %d\n", t.ID)
 	}
 	a.showFailedMember(streamCtx, api, t)
-	if streamErr != nil && t.State == "succeeded" {
-		return fmt.Errorf("task %d succeeded, but its output is incomplete here: see gpupool logs %[1]d", t.ID)
+	switch {
+	case streamErr == nil || t.State != "succeeded":
+		return a.exitWith(t, syscall.Signal(r.forwarded.Load()))
+	case errors.Is(streamErr, client.ErrInputCut):
+		return fmt.Errorf("task %d exited with 0, but may have missed input: check its result, or run it again", t.ID)
 	}
-	return a.exitWith(t, syscall.Signal(r.forwarded.Load()))
+	return fmt.Errorf("task %d succeeded, but its output is incomplete here: see gpupool logs %[1]d", t.ID)
 }
 
 // failedMemberLogLines is the number of log lines shown for the failed member of a gang.

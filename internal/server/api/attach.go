@@ -46,7 +46,8 @@ func (s *streamAPI) routes() {
 		summary:   "Attach to a task's retained and live output, and to its input",
 		description: streamDoc + " The control message {\"from\":{\"epoch\":1,\"at\":0}} gives the offset of the output that follows: count from there, and " +
 			"pass the offset when reconnecting. {\"in\":{\"at\":0}} gives the amount of input consumed: resume sending from there. " +
-			"{\"lost\":true} reports a gap in the output. Viewers can only read.",
+			"{\"lost\":true} reports a gap in the output, and {\"input_cut\":true} that a broken connection to a pod has closed its input early. " +
+			"Viewers can only read.",
 	}, s.attachTask)
 	register(g, op{
 		id:        "exec-task",
@@ -142,6 +143,9 @@ func (s *streamAPI) attachTask(ctx context.Context, in *attachQuery) (*huma.Stre
 		}
 		a.partial = in.Last > 0 || in.Tail > 0 || a.terminal
 		err := lr.forEachLog(ctx, nil, func(l runner.Log) error { return a.sendLog(ctx, l) })
+		if err == nil && input && !a.terminal && a.inputWasCut(ctx) {
+			return c.sendControl(apitype.Note{InputCut: true})
+		}
 		if apiErr, ok := errors.AsType[*work.Error](err); ok && apiErr.Code == work.CodeConflict { // Reconnecting would not help.
 			return errors.Join(c.send(apitype.StreamErr, []byte("gpupool: "+apiErr.Error()+"\n")), c.sendControl(apitype.Note{Lost: true}))
 		}
@@ -273,6 +277,15 @@ func (a *attachment) connectInput(ctx context.Context, id runner.ID) {
 	}
 	a.mu.Unlock()
 	<-ctx.Done()
+}
+
+// inputWasCut is called once the last attempt has ended.
+func (a *attachment) inputWasCut(ctx context.Context) bool {
+	in, err := a.s.TaskIO.Input(ctx, a.member())
+	if err == nil {
+		in.Close() //nolint:errcheck // Nothing was written.
+	}
+	return errors.Is(err, runner.ErrInputCut)
 }
 
 // forwardInput forwards the client's input and terminal size until the connection ends.

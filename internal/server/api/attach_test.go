@@ -29,8 +29,13 @@ type taking struct {
 
 func (r *members) Input(_ context.Context, id runner.ID) (runner.Input, error) {
 	x := &taking{r: r, id: id}
-	r.change(id, func(m *member) { x.taken = int64(len(m.in)) })
-	return x, nil
+	var err error
+	r.change(id, func(m *member) {
+		if x.taken = int64(len(m.in)); m.cut {
+			err = runner.ErrInputCut
+		}
+	})
+	return x, err
 }
 
 func (x *taking) Write(b []byte) (int, error) {
@@ -230,6 +235,41 @@ func TestInputReplayedAfterRestart(t *testing.T) {
 		if ok(t, <-ended); again != 1 {
 			t.Errorf("%s: the restart was reported %d times, want once", command, again)
 		}
+	}
+}
+
+// A client learns that a program has taken a broken connection for the end of its input, unless it can have missed none.
+func TestInputCut(t *testing.T) {
+	w := start(t, options{})
+	for name, c := range map[string]struct {
+		size      int
+		staysOpen bool
+		want      error
+	}{
+		"more may come":      {10, true, client.ErrInputCut},
+		"more than its pipe": {100_000, false, client.ErrInputCut},
+		"all in its pipe":    {60_000, false, nil},
+		"an unused pipe":     {0, true, nil},
+	} {
+		x := w.running(w.alice, apitype.TaskSpec{Stdin: true})
+		id, ended := runner.ID{Task: x.ID, Epoch: x.Epoch}, make(chan error, 1)
+		rest, send := io.Pipe()
+		if !c.staysOpen {
+			ok(t, send.Close())
+		}
+		in := io.MultiReader(strings.NewReader(strings.Repeat("x", c.size)), rest)
+		go func() {
+			ended <- w.alice.Attach(t.Context(), x.ID, client.Attachment{Streams: client.Streams{In: in}, Input: true})
+		}()
+		w.poll("the task receives the input", func() (came bool) {
+			w.runs.change(id, func(m *member) { m.cut = len(m.in) == c.size && m.eof != c.staysOpen; came = m.cut })
+			return came
+		})
+		w.finish(x, 0, 0)
+		if err := <-ended; !errors.Is(err, c.want) {
+			t.Errorf("%s: Attach returned %v, want %v", name, err, c.want)
+		}
+		ok(t, send.Close())
 	}
 }
 

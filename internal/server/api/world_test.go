@@ -339,6 +339,7 @@ type member struct {
 	out  []byte
 	in   []byte // the input received
 	eof  bool   // the input was closed
+	cut  bool   // by a broken connection
 	exit *runner.Exit
 }
 

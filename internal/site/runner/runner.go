@@ -282,6 +282,10 @@ type TaskAccess interface {
 // ErrNotRunning means that a member has not started or has exited.
 var ErrNotRunning = errors.New("it does not run")
 
+// ErrInputCut is ErrNotRunning for a member whose standard input was closed by a broken connection. To the program, that
+// looked like the end of its input.
+var ErrInputCut = fmt.Errorf("%w, and a broken connection has closed its input", ErrNotRunning)
+
 // Input writes to a member's standard input. A terminal accepts concurrent writers, and a pipe one at a time.
 type Input interface {
 	io.WriteCloser // Close detaches without sending EOF.

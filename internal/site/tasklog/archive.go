@@ -36,6 +36,7 @@ const (
 	memberOverhead  = 16 << 10 // bytes that a member's directory and partly filled blocks take
 	fileComplete    = "complete"
 	fileTenant      = "tenant"
+	fileInputCut    = "input-cut"
 )
 
 // OpenArchive opens the archive in a directory, which is created with the first recording.
@@ -129,6 +130,14 @@ func (r *Recording) MarkGap() {
 	r.offset++
 	r.rotate()
 }
+
+// MarkInputCut records that a broken connection has closed the member's standard input.
+func (r *Recording) MarkInputCut() {
+	_ = os.WriteFile(filepath.Join(r.dir, fileInputCut), nil, 0o600) // A disk without room for it also leaves a gap in the output.
+}
+
+// InputWasCut reports whether MarkInputCut was called for a member, by this server or an earlier one.
+func (a *Archive) InputWasCut(id runner.ID) bool { return exists(filepath.Join(a.dir(id), fileInputCut)) }
 
 // Close ends a recording. Unless complete is set, Record can continue it later, even in another server process.
 func (r *Recording) Close(complete bool) {

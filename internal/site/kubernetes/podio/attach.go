@@ -103,8 +103,11 @@ func (rs *Recorders) recorderWithInput(id runner.ID) (*recorder, error) {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
 	r := rs.active[id]
+	hasEnded := r == nil || r.containerEnded.fired()
 	switch {
-	case r == nil || r.containerEnded.fired():
+	case hasEnded && rs.archive != nil && rs.archive.InputWasCut(id):
+		return nil, runner.ErrInputCut
+	case hasEnded:
 		return nil, runner.ErrNotRunning
 	case !podinfo.TaskContainer(r.pod.Load()).Stdin:
 		return nil, errors.New("it has no input")

@@ -25,7 +25,7 @@ import (
 // Notes for the user about output that the kubelet's log cannot restore.
 const (
 	interrupted  = "the connection to the pod was interrupted"
-	noteDegraded = interrupted + ". Nothing is lost, but from here on output comes in whole lines, with stderr on stdout and CRLF as LF, and input is closed"
+	noteDegraded = interrupted + ". No output is lost, but from here on output comes in whole lines, with stderr on stdout and CRLF as LF, and input is closed"
 	noteGap      = interrupted + " and its log was rotated: output may be missing or repeated here"
 	noteNoLog    = interrupted + " and its log cannot be read: the rest of the output may be missing"
 )

@@ -2,6 +2,7 @@ package podio
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"net/http"
@@ -194,11 +195,15 @@ func (r *recorder) run(ctx context.Context) {
 	case container.TTY && (!r.containerEnded.fired() || r.out.Offset() > 0):
 		r.followTerminal(ctx, attached, endedCleanly)
 	default:
+		// The runtime closes stdin when the first attach stream ends, and drops what is still in transit.
+		if container.StdinOnce && !endedCleanly && (attached || !r.beganBeforeContainer) {
+			r.out.MarkInputCut()
+		}
 		if container.Stdin && (!wrapper.IsWrapped(pod) || !container.StdinOnce) {
 			attachCtx, detach := context.WithCancel(ctx)
 			defer detach()
 			go r.attachInput(attachCtx, container.StdinOnce)
-		} else { // The runtime closed stdin when the first attach stream ended.
+		} else {
 			r.input.broken.fire()
 		}
 		r.copyLog(ctx, endedCleanly)
@@ -395,7 +400,10 @@ func (r *recorder) attachInput(ctx context.Context, stdinOnce bool) {
 		stdin, toStdin := io.Pipe()
 		go r.input.forward(attempt, toStdin)
 		if e, err := newExecutor(r.parent.api, r.pod.Load(), "attach", &corev1.PodAttachOptions{Container: podinfo.ContainerName, Stdin: true}); err == nil {
-			_ = e.StreamWithContext(attempt, remotecommand.StreamOptions{Stdin: stdin}) // the client is told that input has ended
+			err = e.StreamWithContext(attempt, remotecommand.StreamOptions{Stdin: stdin})
+			if stdinOnce && errors.Is(err, errNoExitStatus) {
+				r.out.MarkInputCut()
+			}
 		}
 		stop()
 		toStdin.Close() //nolint:errcheck // never fails

@@ -99,7 +99,39 @@ func TestRecorderStartsWrappedCommand(t *testing.T) {
 		rs.Observe(id, pod().Exited(0).Pod, false)
 		kubetest.Must(t, in.End(t.Context()))
 		rs.wg.Wait()
+		_, err = rs.Input(t.Context(), id)
+		unittest.Equal(t, "input after a clean end", err, runner.ErrNotRunning)
 	}
+}
+
+// TestInputIsCutWithItsStream: the stream ends without an exit status, as when the API server restarts.
+func TestInputIsCutWithItsStream(t *testing.T) {
+	broke := newEvent()
+	rs := startRecorders(t, kubetest.NewClient(t, func(w http.ResponseWriter, r *http.Request) {
+		if path.Base(r.URL.Path) == "log" {
+			return
+		}
+		streams, end := acceptStreams(w, r)
+		defer broke.fire()
+		defer end()
+		for stdin := bufio.NewScanner(streams["stdin"]); stdin.Scan() && stdin.Text() == ""; {
+			fmt.Fprintln(streams["stderr"], wrapper.LineAttached)
+		}
+		fmt.Fprintln(streams["stderr"], wrapper.LineStarting)
+	}))
+	pod := func() kubetest.PodBuilder {
+		return kubetest.MakePod("p").Annotation(wrapper.Annotation, "0").With(func(p *corev1.Pod) {
+			p.Spec.Containers[0] = corev1.Container{Name: podinfo.ContainerName, Stdin: true, StdinOnce: true}
+		})
+	}
+	id := runner.ID{Task: 1, Epoch: 1}
+	rs.Observe(id, pod().Pod, false)
+	rs.Observe(id, pod().RunningOn("n").Pod, false)
+	<-broke.c
+	rs.Observe(id, pod().Exited(0).Pod, false)
+	rs.wg.Wait()
+	_, err := rs.Input(t.Context(), id)
+	unittest.Equal(t, "error", err, runner.ErrInputCut)
 }
 
 func TestPodIsEvictedIfAttachIsForbidden(t *testing.T) {
