@@ -146,7 +146,9 @@ func Open(ctx context.Context, o Options) (*Cluster, error) {
 		}
 	}
 	c.lifetimeCtx, c.cancel = context.WithCancel(context.WithoutCancel(ctx))
-	return c, c.recorders.EnableRecording(c.lifetimeCtx, &c.wg, o.OutputDir)
+	err = c.recorders.EnableRecording(c.lifetimeCtx, &c.wg, o.OutputDir)
+	c.wg.Go(func() { c.recorders.TrimOutput(c.lifetimeCtx) })
+	return c, err
 }
 
 // StartInformers starts the informers and waits until they have synced. Only the leader calls it, once. On a standby,

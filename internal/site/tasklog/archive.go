@@ -17,12 +17,13 @@ import (
 )
 
 // Archive stores the output of task members that run elsewhere, such as in pods, in the same format as local logs. Its
-// size is bounded, because it shares a volume with the journal.
+// size is bounded by what is free on its volume, which it shares with the journal: see limit.
 //
 // A member is one rank of a task. Each member has a directory, in which its log is a series of segment files.
 type Archive struct {
 	root  string
-	limit int64 // total bytes; one member may use at most a quarter
+	disk  func() Disk
+	share int64 // the bytes that it may keep whatever else is on its volume
 
 	mu       sync.Mutex
 	open     map[runner.ID]*Recording
@@ -32,20 +33,21 @@ type Archive struct {
 }
 
 const (
-	archiveSegments = 256      // the number of segment files in a full archive
+	archiveSegments = 256      // the number of segment files in an archive's share
+	archivePace     = 60       // a foreground reader may lag by a quarter of this many segments, which is less than a long log
 	memberOverhead  = 16 << 10 // bytes that a member's directory and partly filled blocks take
 	fileComplete    = "complete"
 	fileTenant      = "tenant"
 	fileInputCut    = "input-cut"
 )
 
-// OpenArchive opens the archive in a directory, which is created with the first recording.
-func OpenArchive(root string, limit int64) (*Archive, error) {
+// OpenArchive opens the archive in a directory, which is created with the first recording. disk describes its volume.
+func OpenArchive(root string, disk func() Disk) (*Archive, error) {
 	ids, err := runner.IDsIn(root)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("cannot read the directory of task output: %w", err)
 	}
-	a := &Archive{root: root, limit: limit, open: map[runner.ID]*Recording{}, sizes: map[runner.ID]int64{}}
+	a := &Archive{root: root, disk: disk, share: disk().Size / 4, open: map[runner.ID]*Recording{}, sizes: map[runner.ID]int64{}}
 	a.tenants = map[runner.ID]string{}
 	modTime := map[runner.ID]time.Time{}
 	for _, id := range ids {
@@ -86,11 +88,7 @@ func (a *Archive) Record(id runner.ID, tenant string) (*Recording, error) {
 		return nil, fmt.Errorf("cannot create a directory for the output of member %s: %w", id, err)
 	}
 	r := &Recording{archive: a, id: id, closed: make(chan struct{})}
-	// The member's first segment, its last full ones and its current one add up to a quarter of the archive.
-	size := min(a.limit/archiveSegments, SegmentMiB<<20)
-	keep := int(a.limit/4/size) - 2
-	r.Writer = newWriter(a.dir(id), size, keep)
-	r.prune = func() { _ = shorten(middle(r.dir, size, keep), func() bool { return false }) } // The next rotation tries again.
+	r.Writer = newWriter(a.dir(id), min(a.share/archiveSegments, SegmentMiB<<20), archivePace)
 	a.tenants[id] = tenant
 	r.offset = a.measure(id)
 	a.open[id] = r
@@ -104,7 +102,8 @@ func (r *Recording) Stream(stderr bool) io.Writer {
 		if rotated := r.writePaced(b, stderr); rotated {
 			r.archive.mu.Lock()
 			defer r.archive.mu.Unlock()
-			r.archive.trim(r.id)
+			r.archive.measure(r.id)
+			r.archive.trim()
 		}
 	})
 }
@@ -137,7 +136,9 @@ func (r *Recording) MarkInputCut() {
 }
 
 // InputWasCut reports whether MarkInputCut was called for a member, by this server or an earlier one.
-func (a *Archive) InputWasCut(id runner.ID) bool { return exists(filepath.Join(a.dir(id), fileInputCut)) }
+func (a *Archive) InputWasCut(id runner.ID) bool {
+	return exists(filepath.Join(a.dir(id), fileInputCut))
+}
 
 // Close ends a recording. Unless complete is set, Record can continue it later, even in another server process.
 func (r *Recording) Close(complete bool) {
@@ -150,7 +151,8 @@ func (r *Recording) Close(complete bool) {
 	defer a.mu.Unlock()
 	delete(a.open, r.id)
 	a.finished = append(a.finished, r.id)
-	a.trim(r.id)
+	a.measure(r.id)
+	a.trim()
 	close(r.closed)
 }
 
@@ -170,20 +172,37 @@ func (a *Archive) measure(id runner.ID) (end int64) {
 	return end
 }
 
-// trim keeps the archive within its limit after a member's log has grown. It takes from the tenant that has the most: first
-// the middle of its longest log, if that is long, and then its oldest finished logs.
-func (a *Archive) trim(grown runner.ID) {
-	a.measure(grown)
-	for {
+// limit returns how large the archive may be. Beyond its share, it must leave the volume's reserve free, and room for a
+// second copy of itself, which a backup or a restore writes.
+func (a *Archive) limit() int64 {
+	var used int64
+	for _, size := range a.sizes { // map order is irrelevant: a sum
+		used += size
+	}
+	d := a.disk()
+	return max(a.share, used/2+(d.Free-d.Reserve())/2)
+}
+
+// Trim gives back the room that other files on the volume have come to need.
+func (a *Archive) Trim() {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.trim()
+}
+
+// trim keeps the archive within its limit. It takes from the tenant that has the most: first the middle of its longest log,
+// if that is long, and then its oldest finished logs.
+func (a *Archive) trim() {
+	for limit := a.limit(); ; { // Some file systems report freed space late, so it is read once.
 		var total int64
-		byTenant, tenant := map[string]int64{}, a.tenants[grown]
+		byTenant, tenant := map[string]int64{}, ""
 		for id, size := range a.sizes { // map order is irrelevant: any of the largest will do
 			total += size
 			if byTenant[a.tenants[id]] += size; byTenant[a.tenants[id]] > byTenant[tenant] {
 				tenant = a.tenants[id]
 			}
 		}
-		if total <= a.limit || !a.takeFrom(tenant) {
+		if total <= limit || !a.takeFrom(tenant) {
 			return
 		}
 	}
@@ -210,7 +229,7 @@ func (a *Archive) takeFrom(tenant string) bool {
 	hasMiddle := len(parts) > 2
 	oldest := slices.IndexFunc(a.finished, func(id runner.ID) bool { return a.tenants[id] == tenant })
 	switch {
-	case hasMiddle && (longestSize > a.limit/16 || openBytes > finishedBytes):
+	case hasMiddle && (longestSize > a.share/16 || openBytes > finishedBytes):
 		defer a.measure(longest)
 		return parts[1].remove() == nil
 	case oldest >= 0:

@@ -24,13 +24,95 @@ func recordIn(t *testing.T, a *Archive, task uint64) *Recording {
 	return r
 }
 
-func archiveIn(t *testing.T, dir string) *Archive {
+// volume is a disk that holds an archive and other files.
+type volume struct {
+	dir    string
+	others int64 // bytes
+}
+
+const volumeSize = 4 * testArchiveLimit
+
+func (v *volume) archived() (bytes int64) {
+	files, _ := filepath.Glob(filepath.Join(v.dir, "*", "*"))
+	for _, name := range files {
+		if info, err := os.Stat(name); err == nil {
+			bytes += info.Size()
+		}
+	}
+	return bytes
+}
+
+func (v *volume) disk() Disk {
+	return Disk{Size: volumeSize, Free: volumeSize - v.others - v.archived()}
+}
+
+func openArchive(t *testing.T, dir string, disk func() Disk) *Archive {
 	t.Helper()
-	a, err := OpenArchive(dir, testArchiveLimit)
+	a, err := OpenArchive(dir, disk)
 	if err != nil {
 		t.Fatal(err)
 	}
 	return a
+}
+
+// archiveIn opens an archive on a crowded volume, where it has only its share.
+func archiveIn(t *testing.T, dir string) *Archive {
+	t.Helper()
+	return openArchive(t, dir, func() Disk { return Disk{Size: volumeSize} })
+}
+
+func writeKiB(r *Recording, size int) {
+	for range size / 4 {
+		_, _ = r.Stream(false).Write(bytes.Repeat([]byte("x"), 4096))
+	}
+}
+
+func TestArchiveDeletesNothingWhileItsVolumeHasRoom(t *testing.T) {
+	v := &volume{dir: t.TempDir()}
+	a := openArchive(t, v.dir, v.disk)
+	sizes := []int{40, 40, 1200, 400} // One is larger than the archive's whole share.
+	for task, size := range sizes {
+		r := recordIn(t, a, uint64(task))
+		writeKiB(r, size)
+		r.Close(true)
+	}
+	if got := v.archived() >> 10; got != 1680 {
+		t.Errorf("%d of 1680 KiB are left", got)
+	}
+}
+
+func TestArchiveLeavesRoomForTheJournalAndABackup(t *testing.T) {
+	v := &volume{dir: t.TempDir()}
+	a := openArchive(t, v.dir, v.disk)
+	check := func(when string) {
+		t.Helper()
+		const unmeasured = 8 << 10 // the current segment
+		if d := v.disk(); d.Free-v.archived() < d.Reserve()-unmeasured {
+			t.Fatalf("%s, a copy of %d bytes would leave less than the reserve of %d free bytes", when, v.archived(), d.Free)
+		}
+	}
+	short := recordIn(t, a, 1)
+	writeKiB(short, 40)
+	short.Close(true)
+	r := recordIn(t, a, 2)
+	for range 8 {
+		writeKiB(r, 256)
+		check("while a pod writes")
+	}
+	r.Close(true)
+
+	v.others = volumeSize / 4
+	a.Trim()
+	check("after the request log has grown")
+
+	v.others = volumeSize / 2 // The audit log is full too.
+	a.Trim()
+	if got := v.archived(); got > testArchiveLimit || got < testArchiveLimit*9/10 {
+		t.Errorf("on a crowded volume, the archive has %d bytes; want its share of %d", got, testArchiveLimit)
+	}
+	if found, _ := a.Has(runner.ID{Task: 1}); !found {
+		t.Error("a short log was deleted for a long one")
+	}
 }
 
 func TestArchiveContinues(t *testing.T) {
@@ -67,22 +149,14 @@ func TestArchiveIsBounded(t *testing.T) {
 	a := archiveIn(t, dir)
 	for task := range uint64(12) {
 		r := recordIn(t, a, task)
-		for range 80 { // a third of the limit
-			_, _ = r.Stream(false).Write(bytes.Repeat([]byte("x"), 4096))
-		}
+		writeKiB(r, 320) // a third of the limit
 		if task < 6 {
 			r.Close(true)
 		} else {
 			t.Cleanup(func() { r.Close(true) })
 		}
 	}
-	files, _ := filepath.Glob(filepath.Join(dir, "*", "*"))
-	var total int64
-	for _, name := range files {
-		if info, err := os.Stat(name); err == nil {
-			total += info.Size()
-		}
-	}
+	total := (&volume{dir: dir}).archived()
 	if total > testArchiveLimit || total < testArchiveLimit/2 {
 		t.Errorf("the archive has %d bytes; its limit is %d", total, testArchiveLimit)
 	}

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strconv"
 	"sync"
+	"time"
 
 	"github.com/gpupool/gpupool/internal/site/kubernetes/wrapper"
 	"github.com/gpupool/gpupool/internal/site/tasklog"
@@ -21,6 +22,8 @@ import (
 
 // AnnotationPort is the rendezvous port of a gang whose pods use their nodes' network.
 const AnnotationPort = "gpupool.dev/port"
+
+const trimInterval = time.Minute
 
 // Recorders tracks the pods of tasks, including ended pods, and records the output of those that gpupool created. A
 // running pod costs one connection through the API server.
@@ -52,10 +55,21 @@ func NewRecorders(a *kubeapi.Client) *Recorders {
 func (rs *Recorders) EnableRecording(ctx context.Context, wg *sync.WaitGroup, dir string) (err error) {
 	if dir != "" {
 		rs.lifetimeCtx, rs.wg = ctx, wg
-		// The journal, the audit log and the request log share the volume.
-		rs.archive, err = tasklog.OpenArchive(dir, min(tasklog.DiskOf(filepath.Dir(dir)).Size/4, 1<<40))
+		rs.archive, err = tasklog.OpenArchive(dir, func() tasklog.Disk { return tasklog.DiskOf(filepath.Dir(dir)) })
 	}
 	return err
+}
+
+// TrimOutput runs until ctx ends. The journal, the audit log and the request log also grow while no pod writes.
+func (rs *Recorders) TrimOutput(ctx context.Context) {
+	for rs.archive != nil {
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(trimInterval):
+			rs.archive.Trim()
+		}
+	}
 }
 
 // RemoveOutput deletes the recording of a member whose task has ended.
