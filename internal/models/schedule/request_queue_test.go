@@ -1,6 +1,7 @@
 package schedule
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 	"time"
@@ -22,6 +23,19 @@ func TestBatchIsNeitherUrgentNorRegularLoad(t *testing.T) {
 func TestTokenTimeIsLearnedFromStreams(t *testing.T) {
 	w := playing(t, "a", "worker 1 awake=a; ask a 1"+strings.Repeat("; tokens 1 2 then=100ms", 50))
 	unittest.Equal(t, "token time", w.s.models["a"].tokenTime.Round(time.Millisecond), 50*time.Millisecond)
+}
+
+// A smaller batch helps only a model that is fast when it has a small one. The moving average of the token time starts from
+// a guess, which must not pass for that.
+func TestBatchShrinksOnlyIfTheModelCanKeepItsPace(t *testing.T) {
+	for pace, shrinks := range map[string]bool{"20ms": true, "45ms": true, "60ms": false, "150ms": false, "250ms": false} {
+		w := playing(t, "a", "worker 1 awake=a; ask a 1 then=1s; over 1; ask a 2"+strings.Repeat("; tokens 2 1 then="+pace, 40))
+		for id := 3; id < 35; id++ {
+			w.play(t, fmt.Sprint("ask a ", id))
+		}
+		w.play(t, strings.Repeat("tokens 2 1 then=300ms; ", 20)+"usage 1 a kv=10")
+		unittest.Equal(t, "the batch shrinks, after tokens of "+pace, w.s.engine(1, "a").admissionLimit > 0, shrinks)
+	}
 }
 
 func TestOnlyConversationsThatContinueNeedCache(t *testing.T) {
