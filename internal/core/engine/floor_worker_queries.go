@@ -2,12 +2,34 @@ package engine
 
 import (
 	"slices"
+	"time"
 
 	"github.com/gpupool/gpupool/internal/core/placement"
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
 // This file answers the model endpoint's questions about the GPUs that it shares with other tasks.
+
+// requestPatience is the default of a model's --wait-timeout. The engine knows no models, and one worker serves several, so
+// a model's own timeout has no effect here.
+const requestPatience = 5 * time.Minute
+
+// JobsInTheWay says whether a queued model worker waits for other tasks, and until when.
+func (e *Engine) JobsInTheWay(worker work.TaskID) work.JobsInTheWay {
+	if t := e.tasks[worker]; waitsForGPUs(t) {
+		return e.preemption.jobsInTheWay(t)
+	}
+	return work.JobsInTheWay{}
+}
+
+// TasksWillMakeRoom reports whether a queued worker gets GPUs while a request still waits, if no other worker leaves.
+func (e *Engine) TasksWillMakeRoom(worker work.TaskID) bool {
+	t := e.tasks[worker]
+	return !waitsForGPUs(t) || e.preemption.makesRoomBy(t, e.now.Add(requestPatience))
+}
+
+// waitsForGPUs reports whether a task, which may be nil, is queued and needs GPUs.
+func waitsForGPUs(t *Task) bool { return t != nil && t.IsQueued() && !t.Spec.Request.NeedsNoGPU() }
 
 // trialWorker returns a model worker that has not been submitted, for searches. Its pool is nil if there is none.
 func (e *Engine) trialWorker(pool string, r work.Request) *Task {
@@ -36,7 +58,7 @@ func (e *Engine) Leftover(pool string, whole work.Request, minMiB int64) work.Re
 	}
 	if t.pool == nil || whole.GPUs != 1 || len(whole.Indexes) > 0 || minMiB == 0 ||
 		t.pool.workerMilli > 0 || !t.pool.slicesGPUsFor(work.ModelsTenant) || !e.pools.hasFloor(t.pool) || e.pools.withinGuarantee(t) ||
-		e.jobsInTheWay(t).EndsBy(e.now.Add(requestPatience)) {
+		e.preemption.waitForJobs(t).EndsBy(e.now.Add(requestPatience)) {
 		return whole
 	}
 	if e.placer.restBesideOwner(t) != nil { // The worker gets that at first, and the whole GPU later.

@@ -4,147 +4,195 @@ import (
 	"maps"
 	"slices"
 	"sort"
-	"time"
 
 	"github.com/gpupool/gpupool/internal/core/recall"
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// This file says until when jobs keep a queued model worker from its GPUs. It uses the preemptor's own rights.
+// This file predicts when a queued model worker gets its GPUs, so that the gateway can tell its callers.
+//
+// The method is that of the shadow time in EASY backfilling (Lifka, "The ANL/IBM SP scheduling system", 1995): give each
+// lease a time at which it leaves, and find the first of those times at which the waiting task fits. There, a job leaves
+// at its time limit. Here it can also leave at its predicted end, or when the worker may preempt it. That last time comes
+// from the rules of the real search for victims, so that the two agree.
 
-// requestPatience is how long a request waits for an engine by default.
-const requestPatience = 5 * time.Minute
-
-// JobsInTheWay says whether a queued model worker waits for other tasks, and until when.
-func (e *Engine) JobsInTheWay(worker work.TaskID) work.JobsInTheWay {
-	t := e.tasks[worker]
-	if !t.waitsForGPUs() {
-		return work.JobsInTheWay{}
-	}
-	if r := t.Reservation(); r != nil && r.preempts() {
+// jobsInTheWay says whether a queued worker waits for other tasks, until when, and whether a guarantee would help.
+func (pe *preemption) jobsInTheWay(worker *Task) work.JobsInTheWay {
+	if r := worker.Reservation(); r != nil && r.preempts() { // Its victims are already leaving.
 		return work.JobsInTheWay{Blocked: true, Until: r.At, Preempts: true}
 	}
-	j := e.jobsInTheWay(t)
-	if !j.Blocked || e.pools.withinGuarantee(t) || e.placer.whyBlocked(t).Code != "" {
-		return j
+	wait := pe.waitForJobs(worker)
+	if wait.Blocked {
+		wait.AdvisedGPUs, wait.GuaranteeBy = pe.adviseGuarantee(worker, wait)
 	}
-	// Guarantees that add up to more than the cluster are scaled down, after which this one would not cover the worker.
-	gpus := (e.quota.Charged(t.Tenant()).BlockedMilli + e.minMilli(t) + 999) / 1000
-	pr := e.rightsOf(t)
-	pr.withinGuarantee = true
-	if at, _ := pr.earliestStart(true /* workersLeave */); at < never && !j.EndsBy(at) && e.quota.CanGuarantee(t.Tenant(), 1000*gpus) {
-		j.AdvisedGPUs, j.GuaranteeBy = gpus, at
-	}
-	return j
+	return wait
 }
 
-// TasksWillMakeRoom reports whether a queued worker gets GPUs while a request still waits, if no other worker leaves.
-func (e *Engine) TasksWillMakeRoom(worker work.TaskID) bool {
-	t := e.tasks[worker]
-	if !t.waitsForGPUs() || t.Reservation() != nil && t.Reservation().preempts() {
-		return true
+// waitForJobs is the part of a worker's wait that jobs and bookings cause. Other workers are assumed to leave, since the
+// models' own scheduler decides about those.
+func (pe *preemption) waitForJobs(worker *Task) work.JobsInTheWay {
+	if !pe.cluster.Feasible(worker.pool.Name, worker.request(), true /* onlyUsable */) {
+		return work.JobsInTheWay{} // It would not fit an empty pool either.
 	}
-	at, preempts := e.rightsOf(t).earliestStart(false /* workersLeave */)
-	return preempts || at <= e.now.Add(requestPatience)
-}
-
-// waitsForGPUs reports whether a task, which may be nil, is queued and needs GPUs.
-func (t *Task) waitsForGPUs() bool { return t != nil && t.IsQueued() && !t.Spec.Request.NeedsNoGPU() }
-
-func (e *Engine) jobsInTheWay(t *Task) work.JobsInTheWay {
-	if !e.cluster.Feasible(t.pool.Name, t.request(), true /* onlyUsable */) {
+	start := pe.predictStart(worker, assumptions{otherWorkersLeave: true})
+	switch bookedUntil := pe.bookedUntil(worker); {
+	case start.at <= pe.now:
 		return work.JobsInTheWay{}
-	}
-	at, preempts := e.rightsOf(t).earliestStart(true /* workersLeave */)
-	switch bookedUntil := e.placer.bookedUntil(t); {
-	case at <= e.now:
-		return work.JobsInTheWay{}
-	case bookedUntil < at:
+	case bookedUntil < start.at:
 		return work.JobsInTheWay{Blocked: true, Until: bookedUntil, Booked: true}
-	case at == never || !preempts && e.pools.hasJobAhead(t):
+	case start.at == never || !start.byPreemption && pe.hasJobAhead(worker):
 		return work.JobsInTheWay{Blocked: true}
 	default:
-		return work.JobsInTheWay{Blocked: true, Until: at, Preempts: preempts}
+		return work.JobsInTheWay{Blocked: true, Until: start.at, Preempts: start.byPreemption}
 	}
+}
+
+// adviseGuarantee returns the guaranteed quota that would cover a blocked worker, and when it would then start. Both are 0
+// unless that would shorten its wait.
+func (pe *preemption) adviseGuarantee(worker *Task, wait work.JobsInTheWay) (gpus int, startsBy work.Time) {
+	if pe.pools.withinGuarantee(worker) || pe.placer.whyBlocked(worker).Code != "" {
+		return 0, 0
+	}
+	neededMilli := pe.quota.Charged(worker.Tenant()).BlockedMilli + pe.minMilli(worker)
+	gpus = (neededMilli + 999) / 1000 // rounded up to whole GPUs
+	start := pe.predictStart(worker, assumptions{otherWorkersLeave: true, hasGuarantee: true})
+	// Guarantees that add up to more than the cluster are scaled down, after which this one would not cover the worker.
+	if start.at == never || wait.EndsBy(start.at) || !pe.quota.CanGuarantee(worker.Tenant(), 1000*gpus) {
+		return 0, 0
+	}
+	return gpus, start.at
+}
+
+// makesRoomBy reports whether a queued worker gets its GPUs by some time, or at any time by preempting, if no other worker
+// leaves.
+func (pe *preemption) makesRoomBy(worker *Task, deadline work.Time) bool {
+	if r := worker.Reservation(); r != nil && r.preempts() {
+		return true
+	}
+	start := pe.predictStart(worker, assumptions{})
+	return start.byPreemption || start.at <= deadline
 }
 
 // bookedUntil is the end of the first booking in a worker's way, if nothing but bookings is. Otherwise it is never.
-func (pl *placer) bookedUntil(worker *Task) work.Time {
+func (pe *preemption) bookedUntil(worker *Task) work.Time {
 	until := never
-	for _, b := range pl.bookings.All() {
-		if b.Pool == worker.pool.Name && !pl.mayUseBooked(worker, b) {
+	for _, b := range pe.placer.bookings.All() {
+		if b.Pool == worker.pool.Name && !pe.placer.mayUseBooked(worker, b) {
 			until = min(until, b.To)
 		}
 	}
-	if until == never || pl.cluster.Find(pl.query(worker)) == nil {
+	if until == never || pe.cluster.Find(pe.placer.query(worker)) == nil {
 		return never
 	}
 	return until
 }
 
 // hasJobAhead reports whether a queued job would get the next free GPUs before a worker.
-func (ps *poolStore) hasJobAhead(worker *Task) bool {
-	if worker.Reservation() != nil || ps.withinFloor(worker) || ps.withinGuarantee(worker) {
+func (pe *preemption) hasJobAhead(worker *Task) bool {
+	if worker.Reservation() != nil || pe.pools.withinFloor(worker) || pe.pools.withinGuarantee(worker) {
 		return false
 	}
-	return slices.ContainsFunc(worker.pool.Reservations, func(r *Reservation) bool { return !ps.tasks[r.Task].IsModelWorker() })
+	return slices.ContainsFunc(worker.pool.Reservations, func(r *Reservation) bool { return !pe.tasks[r.Task].IsModelWorker() })
 }
 
-// rightsOf returns a worker as a preemptor, whether or not its next search is due.
-func (e *Engine) rightsOf(t *Task) *preemptor {
-	return &preemptor{
-		preemption: e.preemption, task: t, withinGuarantee: e.preemption.mayClaimQuota(t), reclaimsLoan: t.pool.borrowers > 0,
-		reclaimsFloor: e.pools.reclaimsFloor(t), regainsFloor: e.pools.regainsFloor(t),
+// assumptions are what a prediction takes for granted.
+type assumptions struct {
+	otherWorkersLeave bool // now, unless they are being replaced
+	hasGuarantee      bool // the worker is within a guaranteed quota, even if it has none
+}
+
+// predictedStart is when a worker fits.
+type predictedStart struct {
+	at           work.Time // never if that is unknown
+	byPreemption bool      // a lease that leaves at that time is preempted for it
+}
+
+// predictStart finds the first time at which enough leases have left for a worker.
+func (pe *preemption) predictStart(worker *Task, assume assumptions) predictedStart {
+	d := pe.predictDepartures(worker, assume)
+	if assume.otherWorkersLeave && !d.jobsHoldGPUs && len(pe.placer.bookedGPUs(worker)) == 0 {
+		return predictedStart{at: pe.now}
 	}
+	at := pe.firstFit(worker, d.leavesAt)
+	return predictedStart{at: at, byPreemption: d.isPreemptionTime[at]}
 }
 
-// earliestStart is when enough tasks will have left for a worker, or never. preempts says that the last of them leaves
-// because it is preempted.
-func (pr *preemptor) earliestStart(workersLeave bool) (at work.Time, preempts bool) {
-	t := pr.task
-	leavesAt, byPreemption := map[*Lease]work.Time{}, map[work.Time]bool{}
-	hasJobs := false
-	pr.noteShieldedBorrowers()
-	for _, l := range pr.leases.byKey { // map order is irrelevant: the results are maps and a boolean
+// predictedDepartures says when the leases on a pool's hosts leave.
+type predictedDepartures struct {
+	leavesAt         map[*Lease]work.Time // never, or no entry, for one that stays
+	isPreemptionTime map[work.Time]bool
+	jobsHoldGPUs     bool
+}
+
+func (pe *preemption) predictDepartures(worker *Task, assume assumptions) predictedDepartures {
+	d := predictedDepartures{leavesAt: map[*Lease]work.Time{}, isPreemptionTime: map[work.Time]bool{}}
+	rights := pe.fullRights(worker, assume)
+	for _, l := range pe.leases.byKey { // map order is irrelevant: the results are maps and a boolean
 		switch {
-		case pr.hostAt(l.Parts[0].Host).Pool != t.pool.Name:
+		case pe.hostAt(l.Parts[0].Host).Pool != worker.pool.Name:
 		case !l.task.IsModelWorker():
-			end, preempted := pr.knownEnd(l), pr.preemptedBy(l)
-			leavesAt[l] = min(end, preempted)
-			byPreemption[preempted] = preempted < never
-			hasJobs = hasJobs || l.milli() > 0
-		case workersLeave && !l.isReplaced():
-			leavesAt[l] = pr.now
+			preempted := rights.preemptedBy(l)
+			d.leavesAt[l] = min(pe.knownEnd(l), preempted)
+			d.isPreemptionTime[preempted] = preempted < never
+			d.jobsHoldGPUs = d.jobsHoldGPUs || l.milli() > 0
+		case assume.otherWorkersLeave && !l.isReplaced():
+			d.leavesAt[l] = pe.now
 		}
 	}
-	if !hasJobs && workersLeave && len(pr.placer.bookedGPUs(t)) == 0 {
-		return pr.now, false
-	}
-	times := append([]work.Time{pr.now}, slices.Sorted(maps.Values(leavesAt))...)
+	return d
+}
+
+// firstFit is the earliest of now and the given times at which a worker fits without the leases that have left, or never.
+// Each departure only adds room, so a binary search finds it.
+func (pe *preemption) firstFit(worker *Task, leavesAt map[*Lease]work.Time) work.Time {
+	times := append([]work.Time{pe.now}, slices.Sorted(maps.Values(leavesAt))...)
 	times = without(slices.Compact(times), never)
 
-	defer pr.reinstateReservations(t.pool, pr.suspendReservations(t.pool.Reservations))
-	defer pr.placer.hideForbidden(t)()
+	// Reservations and the GPUs that the worker may not use are marks in the index that placement searches. The search must
+	// ignore the former, which hasJobAhead accounts for, and see the latter. Both changes are undone, and emit no fact.
+	suspended := pe.suspendReservations(worker.pool.Reservations)
+	defer pe.reinstateReservations(worker.pool, suspended)
+	unhide := pe.placer.hideForbidden(worker)
+	defer unhide()
+
 	i := sort.Search(len(times), func(i int) bool {
-		_, ok := pr.placer.fitWithout(t, func(l *Lease) bool { return leavesAt[l] != 0 && leavesAt[l] <= times[i] })
-		return ok
+		_, fits := pe.placer.fitWithout(worker, func(l *Lease) bool { return leavesAt[l] != 0 && leavesAt[l] <= times[i] })
+		return fits
 	})
 	if i == len(times) {
-		return never, false
+		return never
 	}
-	return times[i], byPreemption[times[i]]
+	return times[i]
 }
 
 // knownEnd is when a lease ends by its time limit or, at p90, by a prediction. It is never if neither is known.
-func (pr *preemptor) knownEnd(l *Lease) work.Time {
-	end := pr.latestReleaseTime(l.task)
-	if left := pr.predictor.timeLeft(l.task); left.HasEvidence() {
-		end = min(end, pr.now.Add(left.P90))
+func (pe *preemption) knownEnd(l *Lease) work.Time {
+	end := pe.latestReleaseTime(l.task)
+	if left := pe.predictor.timeLeft(l.task); left.HasEvidence() {
+		end = min(end, pe.now.Add(left.P90))
 	}
-	return max(end, pr.now)
+	return max(end, pe.now)
 }
 
-// preemptedBy is when a lease will have been preempted for the worker, or never.
+// fullRights returns a worker as a preemptor with all the rights that it gets by waiting. newPreemptor differs in that it
+// grants only those of a search that is due now, and a real search turns to its last resort only after a first has failed.
+func (pe *preemption) fullRights(worker *Task, assume assumptions) *preemptor {
+	guaranteed := assume.hasGuarantee || pe.mayClaimQuota(worker)
+	pr := &preemptor{
+		preemption:      pe,
+		task:            worker,
+		withinGuarantee: guaranteed,
+		lastResort:      guaranteed,
+		reclaimsLoan:    worker.pool.borrowers > 0,
+		reclaimsFloor:   pe.pools.reclaimsFloor(worker),
+		regainsFloor:    pe.pools.regainsFloor(worker),
+	}
+	pr.noteShieldedBorrowers()
+	return pr
+}
+
+// preemptedBy is when a lease will have been preempted for the preemptor, or never: the end of its minimum run time, plus
+// the time that it needs to vacate its GPUs.
 func (pr *preemptor) preemptedBy(l *Lease) work.Time {
 	v := l.task
 	if l.Closing || v.nonPreemptible() || pr.pdbProtected[l.Task] {
@@ -153,7 +201,6 @@ func (pr *preemptor) preemptedBy(l *Lease) work.Time {
 	if pr.lentFloorTo(v) {
 		return pr.now
 	}
-	pr.lastResort = pr.withinGuarantee
 	victim := recall.Victim{Candidate: recall.Candidate{Tenant: v.Tenant(), Parts: l.heldParts(), UnprotectedByQuota: pr.borrows(l)}}
 	if !pr.hasClaimOn(v) || !pr.quotasAllow([]recall.Victim{victim}) {
 		return never
