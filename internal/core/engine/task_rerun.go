@@ -140,6 +140,17 @@ func (ad *admission) planRerun(t *Task, wholeArray bool) (Rerun, error) {
 		s.MaxRuntime = min(s.MaxRuntime, own.MaxRuntime)
 	}
 
+	if failed := ad.remapAllDependencies(tasks, s); failed != nil {
+		return Rerun{}, work.Conflictf(
+			"task %d depends on task %d, which is %s: rerun that one first (gpupool task rerun %d)",
+			t.ID, failed.ID, failed.State, failed.ID)
+	}
+	return ev, nil
+}
+
+// remapAllDependencies points the dependencies of s, a rerun of tasks, to their own reruns. It returns one that had to
+// succeed and did not, or nil.
+func (ad *admission) remapAllDependencies(tasks []*Task, s *work.Spec) *Task {
 	// These two kinds of dependency do not require success, so a failed one is no obstacle.
 	s.AfterSingle = nil
 	s.AfterAny, _ = ad.remapDependencies(tasks[0].Spec, s, s.AfterAny)
@@ -147,13 +158,7 @@ func (ad *admission) planRerun(t *Task, wholeArray bool) (Rerun, error) {
 	var failed, failedEach *Task
 	s.After, failed = ad.remapDependencies(tasks[0].Spec, s, s.After)
 	s.AfterEach, failedEach = ad.remapIndexDependencies(tasks)
-	failed = cmp.Or(failed, failedEach)
-	if failed != nil {
-		return Rerun{}, work.Conflictf(
-			"task %d depends on task %d, which is %s: rerun that one first (gpupool task rerun %d)",
-			t.ID, failed.ID, failed.State, failed.ID)
-	}
-	return ev, nil
+	return cmp.Or(failed, failedEach)
 }
 
 // rerunnable lists the ended tasks to submit again, by index.
