@@ -114,7 +114,7 @@ func TestGuaranteesThatLeaveNoFloor(t *testing.T) {
 		return l.administer(SetTenant{work.Tenant{Name: tenant, GuaranteeGPUs: gpus}})
 	}
 	guarantee(work.ModelsTenant, 0)
-	l.step(FloorSet{Pool: "p", Floor: &work.Floor{GPUs: 1, Needed: 1, Request: work.Request{GPUs: 1}}})
+	l.step(SetFloor{Pool: "p", Floor: &work.Floor{GPUs: 1, Needed: 1, Request: work.Request{GPUs: 1}}})
 	if got := guarantee("ann", 2) + guarantee("bob", 1); got != "" {
 		t.Errorf("with a GPU left: %s", got)
 	}

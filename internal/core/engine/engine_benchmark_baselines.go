@@ -11,7 +11,7 @@ import (
 )
 
 // This file holds the baseline schedulers that benchmarks compare gpupool with. They run on the same engine so that
-// they have the same placement and costs. No server uses them. install replaces parts of an engine, and sets
+// they have the same placement and costs. No server uses them. installBaseline replaces parts of an engine, and sets
 // poolStore.ignoresHeldGPUs, the one flag on which the scheduling code branches for them.
 
 // Rules describe a baseline scheduler. The zero value is gpupool's own.
@@ -37,10 +37,11 @@ const (
 	BackfillAny                                   // any task that fits
 )
 
-func (r Rules) install(e *Engine) {
+// installBaseline replaces the policies that r names.
+func (e *Engine) installBaseline(r Rules) {
 	if r.SortKey != nil {
 		e.pools.sortKeyOf = func(t *Task) work.Time {
-			return r.SortKey(t, e.predictor.queuedRunTime(t).Typical, t.attainedService(e.now))
+			return r.SortKey(t, e.predictor.queuedRunTime(t).Typical, attainedService(t, e.now))
 		}
 		e.pools.ignoresHeldGPUs = true
 		e.pools.fairShareClassOf = func(float64) int { return queue.BelowShare } // All tenants are in one class.
@@ -55,20 +56,23 @@ func (r Rules) install(e *Engine) {
 		e.reserver.reserves = func(*Task) bool { return false }
 	}
 	if r.Backfill == BackfillNone {
-		e.scheduler.schedule = strictOrder{e.scheduler}.schedulePool
+		e.scheduler.useStrictOrder()
 	}
 	if r.ShouldPreempt != nil {
-		e.scheduler.preemption = leastAttained{e.preemption, r.ShouldPreempt}
+		e.scheduler.preemption = newLeastAttained(e.preemption, r.ShouldPreempt)
 	}
 }
 
 // attainedService is the GPU time that the task has received.
-func (t *Task) attainedService(now work.Time) time.Duration {
+func attainedService(t *Task, now work.Time) time.Duration {
 	return time.Duration(float64(t.RunTime(now)) * milliToGPUs(nominalMilli(t.request())))
 }
 
 // strictOrder has head-of-line blocking: a task that does not fit blocks its GPU models for all tasks behind it.
 type strictOrder struct{ *scheduler }
+
+// useStrictOrder installs a benchmark's baseline without backfill.
+func (sc *scheduler) useStrictOrder() { sc.schedule = strictOrder{sc}.schedulePool }
 
 func (so strictOrder) schedulePool(p *pool) {
 	so.tryPreemptors(p)
@@ -120,10 +124,15 @@ type leastAttained struct {
 	shouldPreempt func(running, queued time.Duration) bool
 }
 
+// newLeastAttained returns a benchmark's baseline; see Rules.ShouldPreempt.
+func newLeastAttained(base *preemption, shouldPreempt func(running, queued time.Duration) bool) leastAttained {
+	return leastAttained{base, shouldPreempt}
+}
+
 // mayClaimQuota replaces the scheduler's test of whether t is entitled to preempt. In this baseline that depends on
 // attained GPU time and not on quota: t is entitled if it could preempt a task with the most possible GPU time.
 func (la leastAttained) mayClaimQuota(t *Task) bool {
-	return la.shouldPreempt(math.MaxInt64, t.attainedService(la.now))
+	return la.shouldPreempt(math.MaxInt64, attainedService(t, la.now))
 }
 
 // preemptFor first tries gpupool's own preemption. If that preempts nothing, it searches again with the victims that
@@ -146,11 +155,11 @@ func (la leastAttained) preemptFor(t *Task) bool {
 			ok && c.Action != work.MovePreempt { // Its GPUs can be had without preempting it.
 			return c, ok
 		}
-		attained := l.task.attainedService(la.now)
+		attained := attainedService(l.task, la.now)
 		c.Action = work.MovePreempt
 		c.UnprotectedByQuota = true
 		c.Cost = int64(1<<40 - attained/time.Second) // More attained service costs less; 1<<40 keeps it positive.
-		return c, la.shouldPreempt(attained, t.attainedService(la.now))
+		return c, la.shouldPreempt(attained, attainedService(t, la.now))
 	}
 
 	plan, ok := recall.Find(la.cluster, recall.SearchParams{

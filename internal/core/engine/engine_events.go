@@ -257,7 +257,6 @@ func (ev DeclareFinished) apply(e *Engine) {
 func (ev RemoveTasks) apply(e *Engine) { e.taskControl.removeEnded(ev.Tasks) }
 func (ev Requeue) apply(e *Engine)     { onActiveTask(e, ev.Task, ev, e.taskControl.requeue) }
 func (ev Renew) apply(e *Engine)       { e.out.Err = e.externalLeases.renew(ev) }
-func (ev RenewAll) apply(e *Engine)    { e.externalLeases.renewAll(ev.Leases) }
 func (ev Release) apply(e *Engine)     { e.out.Err = e.externalLeases.release(ev) }
 func (ev SetToken) apply(e *Engine)    { e.out.Err = e.admin.setToken(ev.Token) }
 func (ev RemoveToken) apply(e *Engine) { e.out.Err = e.admin.removeToken(ev.ID) }
@@ -301,8 +300,16 @@ func (ev Unbook) apply(e *Engine)           { e.out.Err = e.bookingPolicy.unbook
 func (ResendAfterRecovery) apply(e *Engine) { e.sites.assumeStopSignalsSent(); e.resendAfterRecovery() }
 func (Tick) apply(*Engine)                  {}
 
+func (ev RenewAll) apply(e *Engine) {
+	for _, r := range ev.Leases {
+		if err := e.externalLeases.renew(r); err != nil {
+			e.out.Refused = append(e.out.Refused, RenewalFailure{r.Task, err})
+		}
+	}
+}
+
 // onActiveTask passes a request to its handler, unless its task is unknown or has ended.
-func onActiveTask[E Event](e *Engine, id work.TaskID, ev E, handle func(*Task, E) error) {
+func onActiveTask[E any](e *Engine, id work.TaskID, ev E, handle func(*Task, E) error) {
 	t, err := e.activeTask(id)
 	if err == nil {
 		err = handle(t, ev)

@@ -32,7 +32,7 @@ func (e *Engine) NextGPU(poolName, tenant string) (next NextGPU) {
 		}
 		next.Guaranteed = e.quota.Claimable(tenant) > 0 && e.quota.WithinGuarantee(tenant, poolName, 1000, oneGPU)
 	}
-	next.Ahead = e.pools.aheadOfNewTask(p, tenant, next.Guaranteed)
+	next.Ahead = aheadOfNewTask(e.pools, p, tenant, next.Guaranteed)
 	if next.Ahead < maxEstimates {
 		next.Start = e.estimator.startOfNewTask(plain, next.Ahead)
 	}
@@ -54,13 +54,13 @@ func (e *Engine) availableTo(plain *Task) (n int) {
 }
 
 // aheadOfNewTask counts the queued tasks that would rank before a new one. It mirrors poolStore.rank.
-func (ps *poolStore) aheadOfNewTask(p *pool, tenant string, guaranteed bool) (ahead int) {
+func aheadOfNewTask(ps *poolStore, p *pool, tenant string, guaranteed bool) (ahead int) {
 	// One more active tenant lowers the others' fair shares, so all are ranked in a copy of the pool.
 	joined := *p
 	joined.shares = p.shares.WithQueued(tenant)
 	predicted := ps.predictor.forecast.Predict(forecastJob(&work.Spec{Tenant: tenant, Request: work.Request{GPUs: 1}}, 0))
 	key := queue.SortKey(queue.Job{Since: ps.now, Priority: work.Normal, RunTime: predicted.RankedLength()}, p.priorityWeight())
-	order := ps.expectedOrder(&joined)
+	order := newExpectedOrder(ps, &joined)
 	for _, rank := range order.all() {
 		started := order.startedMilli[tenant]
 		class, headStart := ps.standing(&joined, tenant, started)

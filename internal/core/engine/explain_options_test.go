@@ -48,7 +48,7 @@ func newAdvisedPool(t *testing.T, seed uint64, met map[string]int) advisedPool {
 	}
 	if seed%5 < 2 {
 		floor := work.Floor{GPUs: 2, Needed: a.rng.IntN(3), Busy: seed%2 == 0, Request: work.Request{GPUs: 1}}
-		a.step(FloorSet{"p", &floor})
+		a.step(SetFloor{"p", &floor})
 		a.try(func() {
 			a.submit(work.Spec{Tenant: "a", Priority: work.Normal, Request: work.Request{GPUs: 7}}, time.Hour)
 		})
@@ -187,7 +187,7 @@ func (m *harness) remove(t *Task, why cause) {
 	case byReservation: // The next task would inherit the reservation.
 		m.cancelAll(func(o *Task) bool { return o.ID != t.ID && o.inQueue })
 	case byFloor:
-		m.step(FloorSet{Pool: "p"})
+		m.step(SetFloor{Pool: "p"})
 	case byMinRuntime:
 		m.pass(t.QueuedAt.Add(testMinRuntime + time.Second))
 		m.step(Tick{})
@@ -217,7 +217,7 @@ func (a advisedPool) tryAllAdvice() {
 func (a advisedPool) tryGuarantee(state []byte) {
 	m := a.copyOf(state)
 	if m.e.pools.all[0].Floor == nil {
-		m.step(FloorSet{"p", &work.Floor{GPUs: 1, Needed: 1, Request: work.Request{GPUs: 1}}})
+		m.step(SetFloor{"p", &work.Floor{GPUs: 1, Needed: 1, Request: work.Request{GPUs: 1}}})
 	}
 	m.cancelAll((*Task).IsModelWorker)
 	worker := m.e.tasks[m.submit(*m.e.trialWorker("p", work.Request{GPUs: 1}).Spec, 99*time.Hour)]

@@ -62,7 +62,7 @@ func (pl *placer) isBorrowerFor(t *Task, l *Lease) bool {
 func (e *Engine) KeptByBudgets() (kept []work.TaskID) {
 	for _, p := range e.pools.all {
 		known, seen := budgetSearches{}, 0
-		for t := range e.pools.expectedOrder(p).withReservations() {
+		for t := range newExpectedOrder(e.pools, p).withReservations() {
 			kept = append(kept, known.inTheWay(e.placer, t)...)
 			if seen++; seen == maxEstimates {
 				break

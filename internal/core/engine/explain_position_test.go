@@ -187,7 +187,7 @@ func TestShortJobBackfillsWhileWideJobAwaitsModels(t *testing.T) {
 	}
 	l.expect(work.Queued, wide, l.job(1, work.Spec{Tenant: "b", MaxRuntime: time.Hour}), l.job(1, work.Spec{Tenant: "b", Priority: work.High}))
 	l.pass(l.now.Add(2 * time.Minute))
-	l.step(FloorSet{"p", &work.Floor{GPUs: 1, Needed: 1, Request: work.Request{GPUs: 1}}})
+	l.step(SetFloor{"p", &work.Floor{GPUs: 1, Needed: 1, Request: work.Request{GPUs: 1}}})
 	l.expect(work.Queued, l.job(1, work.Spec{Tenant: "b", MaxRuntime: time.Minute}))
 }
 

@@ -258,7 +258,7 @@ func (es *estimator) addQueue(p *pool, likely, late *simulation) {
 	for _, r := range p.backfillReservations() {
 		windows[r] = es.backfill.windowOf(r)
 	}
-	for t := range es.pools.expectedOrder(p).withReservations() {
+	for t := range newExpectedOrder(es.pools, p).withReservations() {
 		if len(likely.queue) == maxEstimates {
 			return
 		}

@@ -17,7 +17,7 @@ import (
 //   - An oversized task, which cannot fit beside the floor, takes as few as it must.
 //   - A guaranteed quota that cannot be honoured otherwise overrides the default floor.
 
-// FloorSet replaces what the models of a pool need. It is an event as well as a fact.
+// FloorSet records what the models of a pool need.
 type FloorSet struct {
 	Pool  string      `json:"pool"`
 	Floor *work.Floor `json:"floor,omitempty"` // nil if the pool has no models
@@ -26,9 +26,12 @@ type FloorSet struct {
 // Kind names the fact in the journal and in the event stream.
 func (FloorSet) Kind() string { return "pool.floor" }
 
-func (ev FloorSet) apply(e *Engine) {
+// SetFloor replaces what the models of a pool need.
+type SetFloor FloorSet
+
+func (ev SetFloor) apply(e *Engine) {
 	if p := e.pools.byName[ev.Pool]; p != nil && !reflect.DeepEqual(p.Floor, ev.Floor) {
-		e.emit(ev)
+		e.emit(FloorSet(ev))
 	}
 }
 

@@ -25,7 +25,7 @@ func newFloorLab(t *testing.T, gpus int, floor work.Floor, tenants ...work.Tenan
 	pool := work.Pool{MinRuntime: 10 * time.Minute, Booking: work.BookingRules{MaxDuration: time.Hour, MaxAdvance: 999 * time.Hour, MaxPerTenant: 9}}
 	l.setUp(pool, 1, gpus, append([]work.Tenant{{Name: work.ModelsTenant}, {Name: "a"}, {Name: "b"}}, tenants...)...)
 	floor.Request.GPUs = 1
-	l.step(FloorSet{"p", &floor})
+	l.step(SetFloor{"p", &floor})
 	t.Cleanup(func() {
 		if err := l.e.Check(); err != nil || l.err != nil {
 			t.Error(err, l.err)
@@ -84,7 +84,7 @@ func TestFloorIsLentOnlyWithConsent(t *testing.T) {
 	l.expect(work.Queued, plain, slow, borrower)
 	l.says(l.e.StateReason(plain).Msg, "kept for models")
 
-	l.step(FloorSet{"p", &work.Floor{GPUs: 1, Request: work.Request{GPUs: 1}}})
+	l.step(SetFloor{"p", &work.Floor{GPUs: 1, Request: work.Request{GPUs: 1}}})
 	l.expect(work.StateRunning, first, borrower)
 	l.says(l.e.DescribeBorrowing(borrower), "the models' floor")
 	l.expect(work.StateRunning, l.worker(), first)
@@ -117,7 +117,7 @@ func TestExpectedStartDoesNotCountOnTheFloor(t *testing.T) {
 func TestFloorGrowsAsJobsEnd(t *testing.T) {
 	l := newFloorLab(t, 2, work.Floor{})
 	a, b, next := l.job(1, work.Spec{}), l.job(1, work.Spec{}), l.job(1, work.Spec{Tenant: "b"})
-	l.step(FloorSet{"p", &work.Floor{GPUs: 1, Needed: 1, Request: work.Request{GPUs: 1}}})
+	l.step(SetFloor{"p", &work.Floor{GPUs: 1, Needed: 1, Request: work.Request{GPUs: 1}}})
 	worker, wish := l.worker(), l.worker()
 	l.pass(l.now.Add(time.Hour))
 	l.expect(work.Queued, worker)
@@ -136,7 +136,7 @@ func TestWorkersAboveFloorAreReclaimed(t *testing.T) {
 	job := l.job(2, work.Spec{})
 	l.expect(work.Queued, job, l.worker())
 	l.reclaims(nil, extra.ID)
-	l.step(FloorSet{"p", &work.Floor{GPUs: 1, Needed: 1, Request: work.Request{GPUs: 1}, EmptyWorkers: []work.TaskID{floor.ID}}})
+	l.step(SetFloor{"p", &work.Floor{GPUs: 1, Needed: 1, Request: work.Request{GPUs: 1}, EmptyWorkers: []work.TaskID{floor.ID}}})
 	l.reclaims(nil, floor.ID)
 	l.step(Cancel{Task: extra.ID})
 	l.expect(work.StateRunning, job)
@@ -152,9 +152,9 @@ func TestOversizedJob(t *testing.T) {
 		l.says(l.e.DescribeOversized(job), []string{"is not preempted", "is preempted"}[guarantee])
 		l.reclaims(nil)
 		// A conversation keeps the job out. If requests could preempt it, so does any recent need.
-		l.step(FloorSet{"p", &work.Floor{GPUs: 1, Needed: 1, InUse: guarantee == 0, Request: work.Request{GPUs: 1}}})
+		l.step(SetFloor{"p", &work.Floor{GPUs: 1, Needed: 1, InUse: guarantee == 0, Request: work.Request{GPUs: 1}}})
 		l.reclaims([]work.TaskID{worker.ID})
-		l.step(FloorSet{"p", &work.Floor{GPUs: 1, Needed: 1 - guarantee, Request: work.Request{GPUs: 1}}})
+		l.step(SetFloor{"p", &work.Floor{GPUs: 1, Needed: 1 - guarantee, Request: work.Request{GPUs: 1}}})
 		l.reclaims([]work.TaskID{worker.ID}, worker.ID)
 		l.step(Cancel{Task: worker.ID})
 		l.expect(work.StateRunning, job)
@@ -268,7 +268,7 @@ func TestFloorAmongNeighbours(t *testing.T) {
 			n.misbehave()
 			r := work.Request{GPUs: 1 + n.rng.IntN(2)}
 			if i%5 == 0 {
-				n.step(FloorSet{"p", &work.Floor{GPUs: n.rng.IntN(5), Needed: n.rng.IntN(3), Request: r}})
+				n.step(SetFloor{"p", &work.Floor{GPUs: n.rng.IntN(5), Needed: n.rng.IntN(3), Request: r}})
 				n.try(func() { n.submit(*n.e.trialWorker("p", n.e.Leftover("p", r, 1024)).Spec, n.minutes(30)) })
 			}
 			var idle []work.TaskID

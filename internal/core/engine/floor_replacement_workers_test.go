@@ -11,7 +11,7 @@ import (
 func (l floorLab) changeFloor(change func(*work.Floor)) {
 	floor := *l.e.pools.byName["p"].Floor
 	change(&floor)
-	l.step(FloorSet{"p", &floor})
+	l.step(SetFloor{"p", &floor})
 }
 
 // replace cordons a worker's GPU, and returns its successor.

@@ -259,7 +259,7 @@ func (l *mixedLab) playMaintenance() {
 	l.step(SetTenant{work.Tenant{Name: work.ModelsTenant}})
 	l.try(func() { l.step(SetTenant{work.Tenant{Name: "a", GuaranteeGPUs: 1}}) })
 	floor := l.rng.IntN(2)
-	l.step(FloorSet{"p", &work.Floor{GPUs: floor, Needed: floor, Request: work.Request{GPUs: 1}}})
+	l.step(SetFloor{"p", &work.Floor{GPUs: floor, Needed: floor, Request: work.Request{GPUs: 1}}})
 	var worker *Task
 	round := func() {
 		if worker == nil || worker.HasEnded() {

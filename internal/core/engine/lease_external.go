@@ -68,14 +68,6 @@ func (e *externalLeases) renew(r Renew) error {
 	return nil
 }
 
-func (e *externalLeases) renewAll(renewals []Renew) {
-	for _, r := range renewals {
-		if err := e.renew(r); err != nil {
-			e.out.Refused = append(e.out.Refused, RenewalFailure{r.Task, err})
-		}
-	}
-}
-
 // recordStopNotice records whether the reply to this renewal tells the task's process to stop, which it does if the
 // lease is closing or a restart is planned. If so, a later exit with code 0 does not mean that its work is done.
 func (e *externalLeases) recordStopNotice(r Renew) {

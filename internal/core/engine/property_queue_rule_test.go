@@ -277,7 +277,7 @@ func newFullPool(seed uint64, p mutator) fullPool {
 	}
 	f.step(inventory)
 	if seed%5 == 0 {
-		f.step(FloorSet{"p", &work.Floor{GPUs: 1, Request: work.Request{GPUs: 1}}})
+		f.step(SetFloor{"p", &work.Floor{GPUs: 1, Request: work.Request{GPUs: 1}}})
 	}
 	return f
 }

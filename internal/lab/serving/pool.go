@@ -235,5 +235,5 @@ type sharing struct {
 
 // SetFloor implements control.Sharing.
 func (s sharing) SetFloor(pool string, floor *work.Floor) {
-	s.pool.applyAfter(0, engine.FloorSet{Pool: pool, Floor: floor})
+	s.pool.applyAfter(0, engine.SetFloor{Pool: pool, Floor: floor})
 }

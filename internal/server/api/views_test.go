@@ -31,7 +31,7 @@ func drawPool(t *testing.T, rng *rand.Rand) *world {
 		ok(t, err)
 	}
 	apply(engine.SetTenant{Tenant: work.Tenant{Name: work.ModelsTenant}})
-	apply(engine.FloorSet{Pool: "main", Floor: &work.Floor{
+	apply(engine.SetFloor{Pool: "main", Floor: &work.Floor{
 		GPUs: rng.IntN(5), Needed: rng.IntN(2), Request: work.Request{GPUs: 1}, Models: []string{"secret"},
 	}})
 	if rng.IntN(3) == 0 {

@@ -227,7 +227,7 @@ func (s *sharing) SetFloor(pool string, floor *work.Floor) {
 			defer s.storing.Store(false)
 			ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 			defer cancel()
-			_, _ = s.Apply(ctx, engine.FloorSet{Pool: pool, Floor: floor}) // The controller tries again.
+			_, _ = s.Apply(ctx, engine.SetFloor{Pool: pool, Floor: floor}) // The controller tries again.
 		}()
 	}
 }

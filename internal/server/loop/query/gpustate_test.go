@@ -11,7 +11,7 @@ import (
 func TestKeptGPUNamesOnlyVisibleModels(t *testing.T) {
 	f := newFixture(t, newHost("a", 1))
 	f.apply(engine.SetTenant{Tenant: work.Tenant{Name: work.ModelsTenant}})
-	f.apply(engine.FloorSet{Pool: "p", Floor: &work.Floor{
+	f.apply(engine.SetFloor{Pool: "p", Floor: &work.Floor{
 		GPUs: 1, Needed: 1, Request: work.Request{GPUs: 1}, Models: []string{"chat", "secret"}, Until: f.now,
 	}})
 	g := must(f.GPU(Scope{Tenant: "bob", Models: []string{"chat"}}, "0"))
