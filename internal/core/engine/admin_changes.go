@@ -27,6 +27,20 @@ type admin struct {
 	bookingPolicy *bookingPolicy
 }
 
+// newAdmin takes the stores and components that it uses.
+func newAdmin(st *step, s *stores, bp *bookingPolicy) *admin {
+	return &admin{
+		step:          st,
+		quota:         s.quota,
+		bookings:      s.bookings,
+		registry:      s.registry,
+		pools:         s.pools,
+		leases:        s.leases,
+		taskStore:     s.taskStore,
+		bookingPolicy: bp,
+	}
+}
+
 func validatePools(pools []work.Pool) error {
 	seen := map[string]bool{}
 	for _, p := range pools {

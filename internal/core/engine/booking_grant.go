@@ -28,6 +28,20 @@ type bookingPolicy struct {
 	lifecycle  *lifecycle
 }
 
+// newBookingPolicy takes the stores and components that it uses.
+func newBookingPolicy(st *step, s *stores, g *guarantees, pl *placer, lc *lifecycle) *bookingPolicy {
+	return &bookingPolicy{
+		step:       st,
+		quota:      s.quota,
+		bookings:   s.bookings,
+		predictor:  s.predictor,
+		pools:      s.pools,
+		guarantees: g,
+		placer:     pl,
+		lifecycle:  lc,
+	}
+}
+
 func (bp *bookingPolicy) validate(ev Book) error {
 	switch {
 	case bp.pools.byName[ev.Pool] == nil:

@@ -120,7 +120,7 @@ func (ex *explainer) wouldStartInstead(t *Task, s work.Spec) bool {
 		pool:       ex.pools.byName[s.Pool],
 		queueState: queueState{QueuedAt: ex.now},
 	}
-	return ex.startsInPlaceOf(t, fresh) && ex.admits(&s) && !slices.ContainsFunc(fresh.pool.backfillReservations(), ex.isAboutToMove)
+	return ex.startsInPlaceOf(t, fresh) && ex.rules.admits(&s) && !slices.ContainsFunc(fresh.pool.backfillReservations(), ex.isAboutToMove)
 }
 
 func (ex *explainer) startsInPlaceOf(t, fresh *Task) bool {
@@ -142,7 +142,7 @@ func (ex *explainer) isAboutToMove(r *Reservation) bool {
 	turns := owner.pool.backfillReservations()
 	own := slices.Index(turns, r)
 	defer ex.reinstateReservations(owner.pool, ex.suspendReservations(turns[own:]))
-	return !slices.Equal(gpusOf(ex.chooseParts(owner, turns[:own])), gpusOf(r.Parts))
+	return !slices.Equal(gpusOf(ex.rules.chooseParts(owner, turns[:own])), gpusOf(r.Parts))
 }
 
 // mayGetReservation reports whether a new task could get a reservation beside those in force. It would then not backfill.
@@ -151,7 +151,7 @@ func (ex *explainer) mayGetReservation(t *Task) bool {
 	if len(firm) > 1 { // It may take one of them over, and then cannot backfill the others.
 		firm = slices.DeleteFunc(firm, func(r *Reservation) bool { return !ex.hasWaitingGPU(r) || ex.pools.hasRightOver(t, ex.tasks[r.Task]) })
 	}
-	return !t.request().NeedsNoGPU() && !ex.allClaimed(t, firm)
+	return !t.request().NeedsNoGPU() && !ex.rules.allClaimed(t, firm)
 }
 
 // lostWithTurn lists the GPUs that other queued tasks could take or reserve if t gave up its suspended reservation.

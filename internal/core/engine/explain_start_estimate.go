@@ -32,6 +32,19 @@ type estimator struct {
 	backfill  *backfill
 }
 
+// newEstimator takes the stores and components that it uses.
+func newEstimator(s *stores, pl *placer, bf *backfill) *estimator {
+	return &estimator{
+		env:       s.env,
+		bookings:  s.bookings,
+		predictor: s.predictor,
+		pools:     s.pools,
+		leases:    s.leases,
+		placer:    pl,
+		backfill:  bf,
+	}
+}
+
 // StartEstimate is when a queued task is expected to start; 0 means unknown.
 type StartEstimate struct {
 	Likely work.Time // with median run times

@@ -32,29 +32,31 @@ type explainer struct {
 
 	namesAllTasks bool // its reader may list every tenant's tasks
 
-	// These are pure methods of components that can emit facts, which the explainer must not hold.
+	rules policyRules
+}
+
+// policyRules are pure methods of components that can emit facts, which an explainer must not hold.
+type policyRules struct {
 	admits           func(*work.Spec) bool
 	onlyReasonToKeep func(*Reservation) *Task
 	allClaimed       func(*Task, []*Reservation) bool
 	chooseParts      func(*Task, []*Reservation) []work.Part
 }
 
-func newExplainer(e *Engine) *explainer {
+// newExplainer takes the stores and components that it uses.
+func newExplainer(s *stores, pl *placer, bf *backfill, es *estimator, rules policyRules) *explainer {
 	return &explainer{
-		env:              &e.env,
-		inventory:        e.inventory,
-		quota:            e.quota,
-		bookings:         e.bookings,
-		pools:            e.pools,
-		leases:           e.leases,
-		taskStore:        e.taskStore,
-		placer:           e.placer,
-		backfill:         e.backfill,
-		estimator:        e.estimator,
-		admits:           e.admission.admits,
-		onlyReasonToKeep: e.reserver.onlyReasonToKeep,
-		allClaimed:       e.reserver.allClaimed,
-		chooseParts:      e.reserver.chooseParts,
+		env:       s.env,
+		inventory: s.inventory,
+		quota:     s.quota,
+		bookings:  s.bookings,
+		pools:     s.pools,
+		leases:    s.leases,
+		taskStore: s.taskStore,
+		placer:    pl,
+		backfill:  bf,
+		estimator: es,
+		rules:     rules,
 	}
 }
 

@@ -122,7 +122,7 @@ func (ex *explainer) whyReserved(t *Task, parts []work.Part) work.Reason {
 			resources, ex.nameFor(owner, t), owner.Spec.Priority, ex.describeStart(r))
 		if r.IsOpen(ex.now) && !ex.mayPass(t, owner) {
 			reason.Msg += "; queue.reserve_after lets only batch jobs do that, and only if their tenant has used no more than that task's"
-		} else if waiting := ex.onlyReasonToKeep(r); waiting != nil && ex.mayPass(t, owner) {
+		} else if waiting := ex.rules.onlyReasonToKeep(r); waiting != nil && ex.mayPass(t, owner) {
 			reason.Msg += "; queue.reserve_after would let it pass, but not " + ex.whileQueued(waiting, t)
 		}
 		return reason

@@ -27,6 +27,11 @@ type hardware struct {
 	lifecycle  *lifecycle
 }
 
+// newHardware takes the stores and components that it uses.
+func newHardware(st *step, s *stores, q *quarantine, lc *lifecycle) *hardware {
+	return &hardware{step: st, inventory: s.inventory, pools: s.pools, leases: s.leases, quarantine: q, lifecycle: lc}
+}
+
 // downHostRetention is how long a host may be down before it is removed.
 const downHostRetention = 24 * time.Hour
 

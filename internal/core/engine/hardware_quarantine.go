@@ -23,6 +23,11 @@ type quarantine struct {
 	taskStore *taskStore
 }
 
+// newQuarantine takes the stores and components that it uses.
+func newQuarantine(st *step, s *stores) *quarantine {
+	return &quarantine{step: st, inventory: s.inventory, taskStore: s.taskStore}
+}
+
 const (
 	earlyFailureWindow  = 10 * time.Second // a failure this soon after the start may be the GPU's fault
 	crashesToQuarantine = 3                // consecutive early failures that put a GPU under suspicion

@@ -24,6 +24,11 @@ type lifecycle struct {
 	quarantine *quarantine
 }
 
+// newLifecycle takes the stores and components that it uses.
+func newLifecycle(st *step, s *stores, q *quarantine) *lifecycle {
+	return &lifecycle{step: st, bookings: s.bookings, pools: s.pools, quarantine: q}
+}
+
 // place gives a queued task a lease on f.Parts, one for each gang member, and asks for their GPU slices to be created.
 // It fills in the task and epoch of f.
 func (lc *lifecycle) place(t *Task, f Placed) {

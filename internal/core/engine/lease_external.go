@@ -21,6 +21,11 @@ type externalLeases struct {
 	idle      *idlePolicy
 }
 
+// newExternalLeases takes the stores and components that it uses.
+func newExternalLeases(st *step, lc *lifecycle, idle *idlePolicy) *externalLeases {
+	return &externalLeases{step: st, lifecycle: lc, idle: idle}
+}
+
 // RenewalFailure is a lease that could not be renewed, and why.
 type RenewalFailure struct {
 	Task work.TaskID

@@ -27,6 +27,19 @@ type elasticity struct {
 	lifecycle *lifecycle
 }
 
+// newElasticity takes the stores and components that it uses.
+func newElasticity(st *step, s *stores, pl *placer, lc *lifecycle) *elasticity {
+	return &elasticity{
+		step:      st,
+		predictor: s.predictor,
+		deadlines: s.deadlines,
+		pools:     s.pools,
+		leases:    s.leases,
+		placer:    pl,
+		lifecycle: lc,
+	}
+}
+
 // growOrRequestPass requests a scheduling pass if tasks are queued, and otherwise grows running tasks.
 func (el *elasticity) growOrRequestPass(p *pool) {
 	el.deadlines.setResizeTimer(p)

@@ -23,6 +23,11 @@ type siteReports struct {
 	lifecycle  *lifecycle
 }
 
+// newSiteReports takes the stores and components that it uses.
+func newSiteReports(st *step, s *stores, q *quarantine, lc *lifecycle) *siteReports {
+	return &siteReports{step: st, pools: s.pools, leases: s.leases, quarantine: q, lifecycle: lc}
+}
+
 // Retries back off exponentially between these bounds.
 const (
 	firstBackoff = 5 * time.Second

@@ -18,6 +18,11 @@ type claimReview struct {
 	nextEnd work.Time // of the timer that is set; not stored
 }
 
+// newClaimReview takes the stores and components that it uses.
+func newClaimReview(st *step, s *stores, pl *placer) *claimReview {
+	return &claimReview{step: st, pools: s.pools, leases: s.leases, placer: pl}
+}
+
 // maxBlockedKinds is how many kinds of queued task in each pool are checked for a wait behind a claim.
 const maxBlockedKinds = 32
 

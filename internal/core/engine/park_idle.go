@@ -25,6 +25,11 @@ type idlePolicy struct {
 	lifecycle *lifecycle
 }
 
+// newIdlePolicy takes the stores and components that it uses.
+func newIdlePolicy(st *step, s *stores, lc *lifecycle) *idlePolicy {
+	return &idlePolicy{step: st, deadlines: s.deadlines, pools: s.pools, leases: s.leases, lifecycle: lc}
+}
+
 // staleUsage is how long after its last sample a task still counts as idle.
 const staleUsage = time.Minute
 

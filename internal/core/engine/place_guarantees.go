@@ -24,6 +24,11 @@ type guarantees struct {
 	cachedAt uint64 // env.factsApplied when cached was computed
 }
 
+// newGuarantees takes the stores and components that it uses.
+func newGuarantees(s *stores) *guarantees {
+	return &guarantees{env: s.env, quota: s.quota, bookings: s.bookings, leases: s.leases}
+}
+
 // whyForbidden explains why allocating parts to t would violate another tenant's guaranteed quota, or returns the zero
 // Reason. Only non-preemptible tasks are checked. Parked (suspended) tasks are exempt, because their GPUs still count as
 // non-preemptible usage. Each part is the allocation of one gang member.

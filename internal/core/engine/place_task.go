@@ -30,6 +30,11 @@ type placer struct {
 	guarantees *guarantees
 }
 
+// newPlacer takes the stores and components that it uses.
+func newPlacer(s *stores, g *guarantees) *placer {
+	return &placer{env: s.env, quota: s.quota, bookings: s.bookings, pools: s.pools, leases: s.leases, guarantees: g}
+}
+
 // query builds the placement query for a queued task. It excludes GPU models for which the tenant has reached its quota
 // limit. For a task without GPUs it also excludes the CPU and memory set aside for GPU tasks.
 func (pl *placer) query(t *Task) placement.Query {

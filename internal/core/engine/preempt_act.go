@@ -31,6 +31,20 @@ type preemption struct {
 	lifecycle    *lifecycle
 }
 
+// newPreemption takes the stores and components that it uses.
+func newPreemption(st *step, s *stores, pl *placer, lc *lifecycle) *preemption {
+	return &preemption{
+		step:         st,
+		quota:        s.quota,
+		predictor:    s.predictor,
+		pools:        s.pools,
+		leases:       s.leases,
+		passTriggers: s.passTriggers,
+		placer:       pl,
+		lifecycle:    lc,
+	}
+}
+
 const (
 	searchInterval       = time.Minute     // between searches for a task that found no victim
 	urgentSearchInterval = 5 * time.Second // used instead for a woken task, or while capacity is being released

@@ -30,6 +30,13 @@ type reserver struct {
 	reserves func(*Task) bool // mayBeFirst, unless a benchmark baseline replaces it
 }
 
+// newReserver takes the stores and components that it uses.
+func newReserver(st *step, s *stores, pl *placer, bf *backfill) *reserver {
+	rs := &reserver{step: st, predictor: s.predictor, pools: s.pools, placer: pl, backfill: bf}
+	rs.reserves = rs.mayBeFirst
+	return rs
+}
+
 const (
 	// reviewInterval is how long after it was due a reservation is recomputed.
 	reviewInterval = 5 * time.Minute

@@ -23,6 +23,18 @@ type admission struct {
 	placer    *placer
 }
 
+// newAdmission takes the stores and components that it uses.
+func newAdmission(st *step, s *stores, pl *placer) *admission {
+	return &admission{
+		step:      st,
+		quota:     s.quota,
+		predictor: s.predictor,
+		pools:     s.pools,
+		taskStore: s.taskStore,
+		placer:    pl,
+	}
+}
+
 // maxArrayBytes bounds what one array submission writes to the journal, which stores the full spec of each task.
 const maxArrayBytes = 64 << 20
 

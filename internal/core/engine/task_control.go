@@ -29,6 +29,20 @@ type taskControl struct {
 	postponed postponedPurge // not stored
 }
 
+// newTaskControl takes the stores and components that it uses.
+func newTaskControl(st *step, s *stores, pl *placer, bf *backfill, lc *lifecycle) *taskControl {
+	return &taskControl{
+		step:      st,
+		bookings:  s.bookings,
+		pools:     s.pools,
+		taskStore: s.taskStore,
+		placer:    pl,
+		predictor: s.predictor,
+		backfill:  bf,
+		lifecycle: lc,
+	}
+}
+
 func (tc *taskControl) cancel(t *Task, c Cancel) error {
 	reason := work.Reason{Code: work.Cancelled, Msg: "cancelled by " + c.By, By: c.Caller}
 	switch {

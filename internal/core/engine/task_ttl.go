@@ -31,6 +31,19 @@ type ttlPolicy struct {
 	nextUpdate  work.Time                   // earliest next update while updates are rate-limited
 }
 
+// newTTLPolicy takes the stores and components that it uses.
+func newTTLPolicy(st *step, s *stores, pl *placer, ex *explainer) *ttlPolicy {
+	return &ttlPolicy{
+		step:        st,
+		bookings:    s.bookings,
+		pools:       s.pools,
+		leases:      s.leases,
+		placer:      pl,
+		explainer:   ex,
+		stopwatches: map[stopwatchKey]*stopwatch{},
+	}
+}
+
 // While there are more than maxItemsForExactTTL leases and sub-queues, the stopwatches are updated once per
 // ttlResolution instead of after every change, which keeps the cost of a Step independent of them.
 const (
