@@ -198,7 +198,7 @@ func (am *admin) setMode(ev SetMode) error {
 // mode removes the override.
 type OverrideMode ModeSet
 
-func (ev OverrideMode) apply(e *Engine) { e.out.Err = e.admin.overrideMode(ev) }
+func (ev OverrideMode) apply(e *Engine) { e.step.out.Err = e.admin.overrideMode(ev) }
 
 func (am *admin) overrideMode(ev OverrideMode) error {
 	if am.pools.byName[ev.Pool] == nil {

@@ -25,7 +25,7 @@ type ConfigureTenants struct {
 	Refused []string
 }
 
-func (ev ConfigureTenants) apply(e *Engine) { e.out.Err = e.admin.configureTenants(ev) }
+func (ev ConfigureTenants) apply(e *Engine) { e.step.out.Err = e.admin.configureTenants(ev) }
 
 func (am *admin) configureTenants(ev ConfigureTenants) error {
 	var defaults work.Tenant
@@ -90,7 +90,7 @@ type ResetQuota struct {
 	UserLimitGPUs float64 // see ConfigureTenants
 }
 
-func (ev ResetQuota) apply(e *Engine) { e.out.Err = e.admin.resetQuota(ev) }
+func (ev ResetQuota) apply(e *Engine) { e.step.out.Err = e.admin.resetQuota(ev) }
 
 func (am *admin) resetQuota(ev ResetQuota) error {
 	switch t := am.quota.Tenant(ev.Tenant); {
@@ -114,7 +114,7 @@ type SetDefaults struct {
 	UserLimitGPUs float64 // see ConfigureTenants
 }
 
-func (ev SetDefaults) apply(e *Engine) { e.out.Err = e.admin.setDefaults(ev) }
+func (ev SetDefaults) apply(e *Engine) { e.step.out.Err = e.admin.setDefaults(ev) }
 
 func (am *admin) setDefaults(ev SetDefaults) error {
 	defaults, old := ev.Defaults, am.quota.Defaults()

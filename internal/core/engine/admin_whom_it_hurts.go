@@ -50,7 +50,7 @@ func (PutAtRisk) Kind() string { return "task.at_risk" }
 
 func (ev AdminChange) apply(e *Engine) {
 	before, floorLacked := e.allRisks(), e.floorShortfall()
-	if ev.Change.apply(e); e.out.Err != nil {
+	if ev.Change.apply(e); e.step.out.Err != nil {
 		return
 	}
 	after, hurt := e.allRisks(), map[RiskKind][]PutAtRisk{}
@@ -58,16 +58,16 @@ func (ev AdminChange) apply(e *Engine) {
 		for _, r := range after[id] {
 			if !slices.ContainsFunc(before[id], func(old risk) bool { return old.kind == r.kind && old.severity >= r.severity }) {
 				f := PutAtRisk{id, r.kind, r.text}
-				e.emit(f)
+				e.step.emit(f)
 				hurt[r.kind] = append(hurt[r.kind], f)
 			}
 		}
 	}
 	for _, kind := range slices.Sorted(maps.Keys(hurt)) {
-		e.out.Warnings = append(e.out.Warnings, e.summariseRisk(hurt[kind]))
+		e.step.out.Warnings = append(e.step.out.Warnings, e.summariseRisk(hurt[kind]))
 	}
 	if e.floorShortfall() > floorLacked {
-		e.out.Warnings = append(e.out.Warnings, e.DescribeFloorAtRisk())
+		e.step.out.Warnings = append(e.step.out.Warnings, e.DescribeFloorAtRisk())
 	}
 }
 
@@ -84,7 +84,7 @@ func (e *Engine) summariseRisk(hurt []PutAtRisk) string {
 	tenants, subject := map[string]bool{}, "they"
 	for _, f := range hurt {
 		ids = append(ids, fmt.Sprint(f.Task))
-		tenants[e.tasks[f.Task].Tenant()] = true
+		tenants[e.env.tasks[f.Task].Tenant()] = true
 		if f.Text != hurt[0].Text {
 			subject = "for example, task " + ids[0]
 		}
@@ -111,7 +111,7 @@ func (e *Engine) DescribeRisks(t *Task) (out []string) {
 
 func (e *Engine) allRisks() map[work.TaskID][]risk {
 	all, finder := map[work.TaskID][]risk{}, e.newRiskFinder()
-	for id, t := range e.tasks { // map order is irrelevant: the result is a map
+	for id, t := range e.env.tasks { // map order is irrelevant: the result is a map
 		if risks := finder.risksOf(t); len(risks) > 0 {
 			all[id] = risks
 		}
@@ -169,7 +169,7 @@ func (rf riskFinder) risksOf(t *Task) (out []risk) {
 	if l := t.lease; l == nil || l.Closing || l.milli() == 0 {
 		return out
 	}
-	parks := t.idleAction() == work.IdlePark && rf.parkable(t)
+	parks := t.idleAction() == work.IdlePark && rf.env.parkable(t)
 	reclaims := t.mode() == work.Dynamic && !t.exemptFromReclaim() && (parks || t.idleAction() == work.IdleYield)
 	add(reclaims && t.Spec.OnIdle == "", riskIdleReclaim, 0, "can lose idle GPUs to queued tasks (elastic.on_idle in a dynamic pool)")
 	if !t.nonPreemptible() {
@@ -187,7 +187,7 @@ func (rf riskFinder) reclaimableMilli(t *Task) int {
 	if rf.pools.exceedsReducedGuarantee(t) {
 		return excess
 	}
-	capacity, _, _ := rf.cluster.Capacity(t.pool.Name)
+	capacity, _, _ := rf.env.cluster.Capacity(t.pool.Name)
 	inPool := rf.unusedGuarantees - max(capacity-t.pool.shares.HeldMilli(), 0)
 	return min(excess, max(inPool, rf.placer.shortfallByKind(t, t.lease.heldParts())))
 }

@@ -194,7 +194,7 @@ func (en *env) kindToShow(b *work.Booking) string {
 }
 
 // KindOfBooking returns the model of a booking's GPUs, if it named one or its pool has several.
-func (e *Engine) KindOfBooking(b *work.Booking) string { return e.kindToShow(b) }
+func (e *Engine) KindOfBooking(b *work.Booking) string { return e.env.kindToShow(b) }
 
 // forbidsReservedTask reports whether a booking would use up what the guaranteed quotas leave to another tenant's
 // non-preemptible task, for which GPUs are reserved.

@@ -15,7 +15,7 @@ import (
 // and Kind are ignored. The booking's ID is returned in Output.Task.
 type BookAll Book
 
-func (ev BookAll) apply(e *Engine) { e.out.Err = e.bookingPolicy.bookAll(Book(ev)) }
+func (ev BookAll) apply(e *Engine) { e.step.out.Err = e.bookingPolicy.bookAll(Book(ev)) }
 
 func (bp *bookingPolicy) bookAll(ev Book) error {
 	ev.GPUs = 1
@@ -88,7 +88,7 @@ func (e *Engine) DescribeTasksInTheWay(b *work.Booking) string {
 	for _, l := range e.Leases() {
 		holdsGPU := anyGPU(l.heldParts(), func(g int) bool { return slices.Contains(b.GPUs, g) })
 		switch t := l.task; {
-		case !holdsGPU || l.Closing || t.Tenant() == b.Tenant || t.IsModelWorker() || e.latestReleaseTime(t) <= b.From:
+		case !holdsGPU || l.Closing || t.Tenant() == b.Tenant || t.IsModelWorker() || e.env.latestReleaseTime(t) <= b.From:
 		case t.Spec.NoPreempt:
 			staying = append(staying, t.ID)
 		default:

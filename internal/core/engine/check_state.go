@@ -17,7 +17,7 @@ import (
 // walks the whole state. HistoryChecker verifies the invariants that span several states.
 func (e *Engine) Check() error {
 	for _, check := range []func() error{
-		e.cluster.Check, e.inventory.Check, e.bookings.Check, e.pools.check,
+		e.env.cluster.Check, e.inventory.Check, e.bookings.Check, e.pools.check,
 		e.leases.checkParked, e.leases.checkResizesAndRestarts, e.leases.checkOwners, e.leases.checkTrust, e.leases.checkGangs,
 		e.checkHealth, e.checkBookings, e.checkCounts, e.taskStore.check, e.checkFreeGPUCount,
 	} {
@@ -184,18 +184,18 @@ func (ls *leaseStore) checkTrust() error {
 // checkHealth verifies that draining GPUs are being vacated, that every request to release a lease is still needed,
 // that parked tasks can wake, and that retries are bounded.
 func (e *Engine) checkHealth() error {
-	for _, g := range e.cluster.GPUs {
+	for _, g := range e.env.cluster.GPUs {
 		if g.Removed() {
 			continue
 		}
 		// The first task on a GPU that was quarantined for crashes must have it to itself (its probation).
 		health := e.inventory.Health(g.Number)
 		placedAfterQuarantine := func(l *Lease) bool { return l.Since >= health.Since }
-		if health.Crashes > 0 && g.Health == gpu.HealthOK && slices.ContainsFunc(e.leasesOnGPU(g.Number), placedAfterQuarantine) {
+		if health.Crashes > 0 && g.Health == gpu.HealthOK && slices.ContainsFunc(e.env.leasesOnGPU(g.Number), placedAfterQuarantine) {
 			return fmt.Errorf("GPU %d, where tasks failed, is schedulable during its probation", g.Number)
 		}
 		if g.Health == gpu.HealthDraining {
-			for _, l := range e.leasesOnGPU(g.Number) {
+			for _, l := range e.env.leasesOnGPU(g.Number) {
 				if !l.vacating() && !e.hardware.movesItsModels(l, g.Number) {
 					return fmt.Errorf("%s stays on GPU %d, which is being drained", l, g.Number)
 				}
@@ -215,14 +215,14 @@ func (e *Engine) checkHealth() error {
 		}
 	}
 
-	for _, t := range e.sortedTasks() {
+	for _, t := range e.env.sortedTasks() {
 		if t.IsQueued() && e.explainer.firstObstacle(t).Code == "" {
 			return fmt.Errorf("task %d waits without a reason", t.ID)
 		}
 		if t.RetryCount > t.Spec.Retries {
 			return fmt.Errorf("task %d was retried %d times, and its limit is %d", t.ID, t.RetryCount, t.Spec.Retries)
 		}
-		if t.GPUFailures >= e.cfg.AllocRetries && !t.HasEnded() && (t.lease == nil || !t.lease.Closing) {
+		if t.GPUFailures >= e.env.cfg.AllocRetries && !t.HasEnded() && (t.lease == nil || !t.lease.Closing) {
 			return fmt.Errorf("task %d is still active after %d consecutive GPU failures", t.ID, t.GPUFailures)
 		}
 	}
@@ -239,11 +239,11 @@ func (l *Lease) vacating() bool {
 // checkBookings verifies that no other tenant's task was placed on a GPU during a booking (an advance reservation).
 func (e *Engine) checkBookings() error {
 	for _, b := range e.bookings.All() {
-		if e.now < b.From || e.now >= b.To {
+		if e.env.now < b.From || e.env.now >= b.To {
 			continue
 		}
 		for _, n := range e.bookings.GPUs(b) {
-			for _, l := range e.leasesOnGPU(n) {
+			for _, l := range e.env.leasesOnGPU(n) {
 				if l.tenant() != b.Tenant && !l.Closing && l.Since > b.From {
 					return fmt.Errorf("GPU %d is booked by %s, and task %d of %s was placed there since",
 						n, b.Tenant, l.Task, l.tenant())
@@ -258,14 +258,14 @@ func (e *Engine) checkBookings() error {
 // unusable.
 func (e *Engine) checkFreeGPUCount() error {
 	free := 0
-	for _, g := range e.cluster.GPUs {
-		if g.IsFree() && g.Health == gpu.HealthOK && e.hostAt(g.Host).Up {
+	for _, g := range e.env.cluster.GPUs {
+		if g.IsFree() && g.Health == gpu.HealthOK && e.env.hostAt(g.Host).Up {
 			free++
 		}
 	}
 	inIndex := 0
 	for _, p := range e.pools.all {
-		inIndex += e.cluster.FreeGPUs(p.Name)
+		inIndex += e.env.cluster.FreeGPUs(p.Name)
 	}
 	if free != inIndex {
 		return fmt.Errorf("%d GPUs are free by count and %d by the index", free, inIndex)
@@ -277,8 +277,8 @@ func (e *Engine) checkFreeGPUCount() error {
 func (e *Engine) checkCounts() error {
 	s := snapshot{e.smallState(), e.bulkState()}
 	s.sort()
-	cfg := e.cfg
-	cfg.Models = e.cluster.Models()
+	cfg := e.env.cfg
+	cfg.Models = e.env.cluster.Models()
 	s.Models = nil
 	rebuilt, err := restore(cfg, s)
 	if err != nil {
@@ -310,19 +310,19 @@ func (e *Engine) counters() (out []string) {
 			taskIDs(p.idle), taskIDs(p.resizable))
 	}
 	out = append(out, e.quota.Counters()...)
-	for _, id := range slices.Sorted(maps.Keys(e.arrays)) {
-		a := e.arrays[id]
+	for _, id := range slices.Sorted(maps.Keys(e.env.arrays)) {
+		a := e.env.arrays[id]
 		add("array %d: %d active and %d queued of %v", id, a.running, a.waiting, a.tasks)
 	}
-	for _, t := range e.sortedTasks() {
+	for _, t := range e.env.sortedTasks() {
 		if t.IsQueued() {
 			add("task %d comes after %d", t.ID, t.PendingDependencies)
 		}
 	}
-	for _, h := range e.cluster.Hosts {
+	for _, h := range e.env.cluster.Hosts {
 		add("host %s has %d mCPU and %d MiB left", h.Info.Name, h.FreeCPUMilli, h.FreeMemMiB)
 	}
-	for _, g := range e.cluster.GPUs {
+	for _, g := range e.env.cluster.GPUs {
 		if lenders := e.leases.parkedTasksByGPU[g.Number]; g.Reserved || len(lenders) > 0 {
 			lenderIDs := taskIDs(lenders)
 			slices.Sort(lenderIDs)

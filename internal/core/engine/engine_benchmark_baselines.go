@@ -41,7 +41,7 @@ const (
 func (e *Engine) installBaseline(r Rules) {
 	if r.SortKey != nil {
 		e.pools.sortKeyOf = func(t *Task) work.Time {
-			return r.SortKey(t, e.predictor.queuedRunTime(t).Typical, attainedService(t, e.now))
+			return r.SortKey(t, e.predictor.queuedRunTime(t).Typical, attainedService(t, e.env.now))
 		}
 		e.pools.ignoresHeldGPUs = true
 		e.pools.fairShareClassOf = func(float64) int { return queue.BelowShare } // All tenants are in one class.

@@ -246,7 +246,7 @@ type ObservedPart struct {
 	Owner work.Owner
 }
 
-func (ev Submit) apply(e *Engine)     { e.out.Err = e.admission.submit(&ev.Spec, nil) }
+func (ev Submit) apply(e *Engine)     { e.step.out.Err = e.admission.submit(&ev.Spec, nil) }
 func (ev Cancel) apply(e *Engine)     { onActiveTask(e, ev.Task, ev, e.taskControl.cancel) }
 func (ev CancelAll) apply(e *Engine)  { e.taskControl.cancelAll(ev) }
 func (ev Hold) apply(e *Engine)       { onActiveTask(e, ev.Task, ev, e.taskControl.hold) }
@@ -256,17 +256,17 @@ func (ev DeclareFinished) apply(e *Engine) {
 }
 func (ev RemoveTasks) apply(e *Engine) { e.taskControl.removeEnded(ev.Tasks) }
 func (ev Requeue) apply(e *Engine)     { onActiveTask(e, ev.Task, ev, e.taskControl.requeue) }
-func (ev Renew) apply(e *Engine)       { e.out.Err = e.externalLeases.renew(ev) }
-func (ev Release) apply(e *Engine)     { e.out.Err = e.externalLeases.release(ev) }
-func (ev SetToken) apply(e *Engine)    { e.out.Err = e.admin.setToken(ev.Token) }
-func (ev RemoveToken) apply(e *Engine) { e.out.Err = e.admin.removeToken(ev.ID) }
+func (ev Renew) apply(e *Engine)       { e.step.out.Err = e.externalLeases.renew(ev) }
+func (ev Release) apply(e *Engine)     { e.step.out.Err = e.externalLeases.release(ev) }
+func (ev SetToken) apply(e *Engine)    { e.step.out.Err = e.admin.setToken(ev.Token) }
+func (ev RemoveToken) apply(e *Engine) { e.step.out.Err = e.admin.removeToken(ev.ID) }
 func (ev SetModelDefinition) apply(e *Engine) {
-	e.out.Err = e.admin.setModelDefinition(ModelDefinitionSet(ev))
+	e.step.out.Err = e.admin.setModelDefinition(ModelDefinitionSet(ev))
 }
-func (ev SetPools) apply(e *Engine)             { e.out.Err = e.admin.setPools(ev.Pools) }
-func (ev SetTenant) apply(e *Engine)            { e.out.Err = e.admin.setTenant(ev.Tenant) }
-func (ev RemoveTenant) apply(e *Engine)         { e.out.Err = e.admin.removeTenant(ev.Name) }
-func (ev Inventory) apply(e *Engine)            { e.out.Err = e.hardware.sync(ev) }
+func (ev SetPools) apply(e *Engine)             { e.step.out.Err = e.admin.setPools(ev.Pools) }
+func (ev SetTenant) apply(e *Engine)            { e.step.out.Err = e.admin.setTenant(ev.Tenant) }
+func (ev RemoveTenant) apply(e *Engine)         { e.step.out.Err = e.admin.removeTenant(ev.Name) }
+func (ev Inventory) apply(e *Engine)            { e.step.out.Err = e.hardware.sync(ev) }
 func (ev CreateSlicesDone) apply(e *Engine)     { e.sites.createSlicesDone(ev) }
 func (ev CreateSlicesFailed) apply(e *Engine)   { e.sites.createSlicesFailed(ev) }
 func (ev FreeDone) apply(e *Engine)             { e.sites.freeDone(ev.Owner) }
@@ -288,33 +288,33 @@ func (ev ResumeRefused) apply(e *Engine)        { e.sites.resumeRefused(ev) }
 func (ev ResizeDone) apply(e *Engine)           { e.sites.resizeDone(ev) }
 func (ev ResizeFailed) apply(e *Engine)         { e.sites.resizeFailed(ev) }
 func (ev Resize) apply(e *Engine)               { onActiveTask(e, ev.Task, ev, e.elasticity.resizeOnRequest) }
-func (ev SetMode) apply(e *Engine)              { e.out.Err = e.admin.setMode(ev) }
-func (ev SetGPUVerdict) apply(e *Engine)        { e.out.Err = e.hardware.setOperatorVerdict(ev) }
-func (ev RemoveHost) apply(e *Engine)           { e.out.Err = e.hardware.removeHost(ev) }
+func (ev SetMode) apply(e *Engine)              { e.step.out.Err = e.admin.setMode(ev) }
+func (ev SetGPUVerdict) apply(e *Engine)        { e.step.out.Err = e.hardware.setOperatorVerdict(ev) }
+func (ev RemoveHost) apply(e *Engine)           { e.step.out.Err = e.hardware.removeHost(ev) }
 func (ev SetTerminalAttached) apply(e *Engine) {
 	onActiveTask(e, ev.Task, ev, e.idle.setTerminalAttached)
 }
 func (ev ChangeSpec) apply(e *Engine)       { onActiveTask(e, ev.Task, ev, e.taskControl.amend) }
-func (ev Book) apply(e *Engine)             { e.out.Err = e.bookingPolicy.book(ev) }
-func (ev Unbook) apply(e *Engine)           { e.out.Err = e.bookingPolicy.unbook(ev) }
+func (ev Book) apply(e *Engine)             { e.step.out.Err = e.bookingPolicy.book(ev) }
+func (ev Unbook) apply(e *Engine)           { e.step.out.Err = e.bookingPolicy.unbook(ev) }
 func (ResendAfterRecovery) apply(e *Engine) { e.sites.assumeStopSignalsSent(); e.resendAfterRecovery() }
 func (Tick) apply(*Engine)                  {}
 
 func (ev RenewAll) apply(e *Engine) {
 	for _, r := range ev.Leases {
 		if err := e.externalLeases.renew(r); err != nil {
-			e.out.Refused = append(e.out.Refused, RenewalFailure{r.Task, err})
+			e.step.out.Refused = append(e.step.out.Refused, RenewalFailure{r.Task, err})
 		}
 	}
 }
 
 // onActiveTask passes a request to its handler, unless its task is unknown or has ended.
 func onActiveTask[E any](e *Engine, id work.TaskID, ev E, handle func(*Task, E) error) {
-	t, err := e.activeTask(id)
+	t, err := e.env.activeTask(id)
 	if err == nil {
 		err = handle(t, ev)
 	}
-	e.out.Err = err
+	e.step.out.Err = err
 }
 
 // SuccessEvent returns the event that reports a command's success. It returns nil for Watch and Stop, which are

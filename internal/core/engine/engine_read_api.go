@@ -5,6 +5,7 @@ import (
 	"iter"
 	"slices"
 
+	"github.com/gpupool/gpupool/internal/core/elastic"
 	"github.com/gpupool/gpupool/internal/core/engine/quota"
 	"github.com/gpupool/gpupool/internal/core/gpu"
 	"github.com/gpupool/gpupool/internal/core/placement"
@@ -17,16 +18,16 @@ import (
 // dynamic mode it also shares GPUs, and parks idle tasks: it suspends them and lends their GPUs to others.
 
 // Now is the time of the last Step.
-func (e *Engine) Now() work.Time { return e.now }
+func (e *Engine) Now() work.Time { return e.env.now }
 
 // Config returns the engine's configuration, with its defaults filled in. It never changes.
-func (e *Engine) Config() Config { return e.cfg }
+func (e *Engine) Config() Config { return e.env.cfg }
 
 // Task returns a task, or nil.
-func (e *Engine) Task(id work.TaskID) *Task { return e.tasks[id] }
+func (e *Engine) Task(id work.TaskID) *Task { return e.env.tasks[id] }
 
 // Tasks lists all retained tasks by ID.
-func (e *Engine) Tasks() []*Task { return e.sortedTasks() }
+func (e *Engine) Tasks() []*Task { return e.env.sortedTasks() }
 
 // TasksAfter yields the tasks with numbers above id, ascending. It costs a binary search and what is yielded.
 func (e *Engine) TasksAfter(id work.TaskID) iter.Seq[*Task] {
@@ -50,13 +51,13 @@ func (e *Engine) LastTask() work.TaskID { return e.taskStore.lastID }
 func (e *Engine) Leases() []*Lease { return e.leases.sorted() }
 
 // Hosts lists all hosts by number.
-func (e *Engine) Hosts() []*placement.Host { return e.cluster.Hosts }
+func (e *Engine) Hosts() []*placement.Host { return e.env.cluster.Hosts }
 
 // GPUs lists all GPUs by number.
-func (e *Engine) GPUs() []*placement.GPU { return e.cluster.GPUs }
+func (e *Engine) GPUs() []*placement.GPU { return e.env.cluster.GPUs }
 
 // Cluster gives read access to placement.
-func (e *Engine) Cluster() *placement.Cluster { return e.cluster }
+func (e *Engine) Cluster() *placement.Cluster { return e.env.cluster }
 
 // Tenants lists all tenants by name.
 func (e *Engine) Tenants() []work.Tenant { return e.quota.Tenants() }
@@ -239,19 +240,25 @@ func (e *Engine) PlanRerun(t *Task, wholeArray bool) (Rerun, error) {
 func (e *Engine) PreemptionNotice(l *Lease) (deadline work.Time, reason work.Reason, preempting bool) {
 	switch t := l.task; {
 	case l.Closing:
-		return l.signalledAt.Add(e.grace(t)), l.Reason, true
+		return l.signalledAt.Add(e.env.grace(t)), l.Reason, true
 	case l.ReleaseRequested:
 		return l.ExpiresAt(), t.Reason, true
 	case t.PlannedRestart != nil:
-		return t.PlannedRestart.At.Add(e.grace(t)), t.PlannedRestart.Reason, true
+		return t.PlannedRestart.At.Add(e.env.grace(t)), t.PlannedRestart.Reason, true
 	}
 	return 0, work.Reason{}, false
 }
 
 // MilliIfDynamic is what a task would hold in a dynamic pool, in thousandths of GPUs.
 func (e *Engine) MilliIfDynamic(t *Task) int {
-	return e.cluster.MinMilli(t.pool.Name, dynamicRequest(t.Spec, *cmp.Or(t.ResizedRequest, &t.Spec.Request)))
+	return e.env.cluster.MinMilli(t.pool.Name, dynamicRequest(t.Spec, *cmp.Or(t.ResizedRequest, &t.Spec.Request)))
 }
+
+// ParkCost estimates how long it takes to suspend and resume a task.
+func (e *Engine) ParkCost(t *Task) elastic.Cost { return e.env.ParkCost(t) }
+
+// KindOf returns the model of the GPUs that a member has, or had before it was parked. It is "" if there are none.
+func (e *Engine) KindOf(p *Part) string { return e.env.KindOf(p) }
 
 // ForecastCoverage counts the finished tasks that had a run-time prediction, and those that ended within its p90.
 func (e *Engine) ForecastCoverage() (within, total int) { return e.predictor.forecast.Coverage() }

@@ -134,11 +134,11 @@ func (dl *deadlines) allocDeadline(l *Lease) work.Time {
 
 // NextDeadline is the latest time at which the engine needs a Tick, if it needs one.
 func (e *Engine) NextDeadline() (work.Time, bool) {
-	for len(e.timers.All()) > 0 {
-		if first := e.timers.All()[0]; e.isCurrent(first) {
+	for len(e.env.timers.All()) > 0 {
+		if first := e.env.timers.All()[0]; e.isCurrent(first) {
 			return first.At, true
 		}
-		e.timers.Pop()
+		e.env.timers.Pop()
 	}
 	return 0, false
 }
@@ -146,7 +146,7 @@ func (e *Engine) NextDeadline() (work.Time, bool) {
 // DeadlineBefore returns NextDeadline and whether it is before t. It is cheaper than NextDeadline when no timer is due
 // before t.
 func (e *Engine) DeadlineBefore(t work.Time) (work.Time, bool) {
-	if !e.timers.Due(t - 1) {
+	if !e.env.timers.Due(t - 1) {
 		return 0, false
 	}
 	at, ok := e.NextDeadline()
@@ -154,10 +154,10 @@ func (e *Engine) DeadlineBefore(t work.Time) (work.Time, bool) {
 }
 
 func (e *Engine) fireTimers() {
-	for e.timers.Due(e.now) {
-		t := e.timers.Pop()
+	for e.env.timers.Due(e.env.now) {
+		t := e.env.timers.Pop()
 		// During the recovery grace period, timers that enforce deadlines are dropped.
-		if e.isCurrent(t) && (e.now >= e.recoveryGraceEnd || !enforcesDeadline(t.Kind)) {
+		if e.isCurrent(t) && (e.env.now >= e.env.recoveryGraceEnd || !enforcesDeadline(t.Kind)) {
 			e.fire(t)
 		}
 	}
@@ -183,13 +183,13 @@ func (e *Engine) isCurrent(t timer.Timer) bool {
 	case timer.ClaimEnd:
 		return t.At == e.claims.nextEnd
 	case timer.RecoveryGraceEnd:
-		return t.At == e.recoveryGraceEnd
+		return t.At == e.env.recoveryGraceEnd
 	case timer.TTLStopwatches:
 		return e.ttl.stale && t.At == e.ttl.nextUpdate
 	}
 
 	// All other kinds of timers are about a task.
-	task, l := e.tasks[t.Owner.Task], e.leaseOf(t.Owner)
+	task, l := e.env.tasks[t.Owner.Task], e.env.leaseOf(t.Owner)
 	if task == nil {
 		return false
 	}
@@ -201,7 +201,7 @@ func (e *Engine) isCurrent(t timer.Timer) bool {
 	case timer.Lease:
 		return l != nil && !l.Closing && l.Expires != 0
 	case timer.Retry:
-		_, p := e.part(t.Owner)
+		_, p := e.env.part(t.Owner)
 		return p != nil && p.Phase != PhaseFreed && p.RetryAt == t.At
 	case timer.RunLimit:
 		return task.Epoch == t.Owner.Epoch &&
@@ -222,7 +222,7 @@ func (e *Engine) isCurrent(t timer.Timer) bool {
 	case timer.PlannedRestart:
 		return task.PlannedRestart != nil && task.Epoch == t.Owner.Epoch && task.PlannedRestart.At == t.At
 	case timer.Backoff:
-		return task.IsQueued() && task.inQueue && e.backoffUntil(task) == t.At
+		return task.IsQueued() && task.inQueue && e.env.backoffUntil(task) == t.At
 	case timer.Begin:
 		return task.IsQueued() && task.Deferred && task.Spec.Begin == t.At
 	}
@@ -231,7 +231,7 @@ func (e *Engine) isCurrent(t timer.Timer) bool {
 
 // fire routes a timer to the component that handles it.
 func (e *Engine) fire(t timer.Timer) {
-	task, l := e.tasks[t.Owner.Task], e.leaseOf(t.Owner)
+	task, l := e.env.tasks[t.Owner.Task], e.env.leaseOf(t.Owner)
 	switch t.Kind {
 	case timer.TTL:
 		e.ttl.checkTTL(task)
@@ -245,7 +245,7 @@ func (e *Engine) fire(t timer.Timer) {
 	case timer.RunLimit:
 		e.taskControl.enforceTimeLimit(task)
 	case timer.Begin:
-		e.emit(StartTimeReached{task.ID})
+		e.step.emit(StartTimeReached{task.ID})
 	case timer.Warn:
 		e.taskControl.warnOfTimeLimit(task)
 	case timer.ReservationReview, timer.Backoff, timer.Preempt:
@@ -263,7 +263,7 @@ func (e *Engine) fire(t timer.Timer) {
 	case timer.Booking:
 		e.bookingPolicy.review(e.bookings.Get(uint64(t.Owner.Task)))
 	case timer.RecoveryGraceEnd: // Set the leases' timers again, because fireTimers dropped those that came due.
-		for _, t := range e.tasks { // map order is irrelevant: the timer heap sorts them
+		for _, t := range e.env.tasks { // map order is irrelevant: the timer heap sorts them
 			if t.lease != nil {
 				e.deadlines.setLeaseTimers(t.lease)
 			}

@@ -43,12 +43,12 @@ func (e *Engine) GPUStates() GPUStates {
 	claims := e.claimsOfLenders()
 	for _, p := range e.pools.all {
 		for _, r := range p.Reservations {
-			if e.isOpenToAll(r) {
+			if e.env.isOpenToAll(r) {
 				continue
 			}
 			until := e.ExpectedStart(r)
 			for _, g := range gpusOf(r.Parts) {
-				claims[g] = &KeptFor{Task: e.tasks[r.Task], Until: until, IsOpen: e.staysOpen(r)}
+				claims[g] = &KeptFor{Task: e.env.tasks[r.Task], Until: until, IsOpen: e.env.staysOpen(r)}
 			}
 		}
 		pinned := e.placer.heldByPins(p)
@@ -60,7 +60,7 @@ func (e *Engine) GPUStates() GPUStates {
 		}
 	}
 	for _, b := range e.placer.bookings.All() {
-		if b.From <= e.now && e.now < b.To {
+		if b.From <= e.env.now && e.env.now < b.To {
 			for _, g := range e.placer.bookings.KeptGPUs(b) {
 				claims[g] = &KeptFor{BookedBy: b.Tenant, Until: b.To}
 			}
@@ -78,14 +78,14 @@ func (e *Engine) GPUStates() GPUStates {
 // keepLatencyReserve marks the free GPUs beyond those that plain jobs could take. The reserve is only an amount, so the
 // last ones stand for it.
 func (s GPUStates) keepLatencyReserve(plain *Task) {
-	defer s.e.liftOpenReservations(plain)()
+	defer s.e.env.liftOpenReservations(plain)()
 	takenMilli := 0
-	for _, g := range s.e.suitableGPUs(plain.pool, plain.request()) {
+	for _, g := range s.e.env.suitableGPUs(plain.pool, plain.request()) {
 		if state, _ := s.Of(g.Number); state != GPUFree {
 			continue
 		}
 		takenMilli += 1000
-		if s.e.overLatencyReserve(plain, takenMilli) {
+		if s.e.env.overLatencyReserve(plain, takenMilli) {
 			s.claims[g.Number] = &KeptFor{Reserve: true}
 		}
 	}
@@ -98,7 +98,7 @@ func (e *Engine) plainTask(p *pool, tenant string) *Task {
 	if tenant == "" && len(p.Elastic.Exempt) > 0 { // The pool's idle action does not apply to everyone.
 		s.OnIdle = work.IdleKeep
 	}
-	return &Task{ID: e.LastTask() + 1, Spec: s, State: work.Queued, pool: p, queueState: queueState{QueuedAt: e.now}}
+	return &Task{ID: e.LastTask() + 1, Spec: s, State: work.Queued, pool: p, queueState: queueState{QueuedAt: e.env.now}}
 }
 
 // claimsOfLenders returns the claims of parked tasks and of coming bookings on the GPUs that they keep from a plain job.
@@ -109,7 +109,7 @@ func (e *Engine) claimsOfLenders() map[int]*KeptFor {
 		for _, x := range e.placer.exclusions(plain) {
 			for _, g := range x.gpus {
 				switch {
-				case e.hostAt(e.gpuAt(g).Host).Pool != p.Name:
+				case e.env.hostAt(e.env.gpuAt(g).Host).Pool != p.Name:
 				case x.by == byBooking:
 					claims[g] = e.claimOfNextBooking(plain, g)
 				case x.by == byParkedTask:
@@ -134,11 +134,11 @@ func (e *Engine) claimOfNextBooking(t *Task, g int) (next *KeptFor) {
 
 // Of returns a GPU's state, and its claim if it is kept, lent, or used by models within their floor.
 func (s GPUStates) Of(n int) (GPUState, *KeptFor) {
-	g, claim := s.e.gpuAt(n), s.claims[n]
+	g, claim := s.e.env.gpuAt(n), s.claims[n]
 	onFloor := func(is func(*Lease) bool) bool {
-		return claim != nil && claim.Floor != nil && slices.ContainsFunc(s.e.leasesOnGPU(n), is)
+		return claim != nil && claim.Floor != nil && slices.ContainsFunc(s.e.env.leasesOnGPU(n), is)
 	}
-	switch h := s.e.hostAt(g.Host); {
+	switch h := s.e.env.hostAt(g.Host); {
 	case !h.Up || h.Cordoned || g.Health != gpu.HealthOK:
 		return GPUUnusable, nil
 	case g.IsUnallocated() && claim == nil:

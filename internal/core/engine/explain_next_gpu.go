@@ -42,11 +42,11 @@ func (e *Engine) NextGPU(poolName, tenant string) (next NextGPU) {
 // availableTo counts the GPUs that a plain job may use, and that are empty or would be left by the models.
 func (e *Engine) availableTo(plain *Task) (n int) {
 	states, excluded := e.GPUStates(), e.placer.excludedGPUs(plain, byLimit)
-	defer e.liftOpenReservations(plain)()
-	for _, g := range e.suitableGPUs(plain.pool, plain.request()) {
+	defer e.env.liftOpenReservations(plain)()
+	for _, g := range e.env.suitableGPUs(plain.pool, plain.request()) {
 		state, _ := states.Of(g.Number)
-		isOpen := g.IsUnallocated() && e.cluster.Usable(g.Number) || state == GPUReclaimable
-		if isOpen && !slices.Contains(excluded, g.Number) && !e.overLatencyReserve(plain, 1000*(n+1)) {
+		isOpen := g.IsUnallocated() && e.env.cluster.Usable(g.Number) || state == GPUReclaimable
+		if isOpen && !slices.Contains(excluded, g.Number) && !e.env.overLatencyReserve(plain, 1000*(n+1)) {
 			n++
 		}
 	}

@@ -94,15 +94,15 @@ func (a advisedPool) snapshot() []byte {
 }
 
 func (a advisedPool) copyOf(state []byte) *harness {
-	e, err := Restore(a.e.cfg, state)
+	e, err := Restore(a.e.env.cfg, state)
 	if err != nil {
 		a.t.Fatal(err)
 	}
-	e.recoveryGraceEnd = 0
+	e.env.recoveryGraceEnd = 0
 	for _, t := range a.e.Tasks() { // A snapshot lacks the time of the next search for victims, so all would be due at once.
 		if t.inQueue && t.nextPreemptAt > a.now {
-			e.tasks[t.ID].nextPreemptAt = t.nextPreemptAt
-			e.timers.Add(t.nextPreemptAt, timer.Preempt, work.Owner{Task: t.ID})
+			e.env.tasks[t.ID].nextPreemptAt = t.nextPreemptAt
+			e.env.timers.Add(t.nextPreemptAt, timer.Preempt, work.Owner{Task: t.ID})
 		}
 	}
 	return &harness{e: e, now: a.now, runs: maps.Clone(a.runs), ends: maps.Clone(a.ends), started: map[work.TaskID]work.Time{}}
@@ -123,7 +123,7 @@ func (m *harness) follow(t *Task, r remedy.Remedy) work.TaskID {
 		m.cancelAll((*Task).IsModelWorker) // The endpoint drains them between two requests.
 		return t.ID
 	case remedy.StopServers:
-		servers := m.e.explainer.ownServersInTheWay(m.e.tasks[t.ID]).tasks
+		servers := m.e.explainer.ownServersInTheWay(m.e.env.tasks[t.ID]).tasks
 		m.cancelAll(func(x *Task) bool { return x.ID != t.ID && (x.IsQueued() || x.WakeRequested) }) // It is then its turn.
 		m.cancelAll(func(x *Task) bool { return slices.Contains(servers, x) })
 		return t.ID
@@ -148,7 +148,7 @@ func (m *harness) follow(t *Task, r remedy.Remedy) work.TaskID {
 // waitHasAnEnd reports whether a task needs the end of no server. The models' floor may have taken a freed GPU.
 func (m *harness) waitHasAnEnd(t *Task) bool {
 	_, at := m.e.explainer.fitAtLast(t, func(l *Lease) work.Time {
-		if m.e.runsToCompletion(l.task) || m.e.pools.withinGuarantee(t) && m.e.placer.borrowsGuaranteeOf(t, l) {
+		if m.e.env.runsToCompletion(l.task) || m.e.pools.withinGuarantee(t) && m.e.placer.borrowsGuaranteeOf(t, l) {
 			return m.now
 		}
 		return m.e.backfill.expectedEnd(l)
@@ -220,7 +220,7 @@ func (a advisedPool) tryGuarantee(state []byte) {
 		m.step(SetFloor{"p", &work.Floor{GPUs: 1, Needed: 1, Request: work.Request{GPUs: 1}}})
 	}
 	m.cancelAll((*Task).IsModelWorker)
-	worker := m.e.tasks[m.submit(*m.e.trialWorker("p", work.Request{GPUs: 1}).Spec, 99*time.Hour)]
+	worker := m.e.env.tasks[m.submit(*m.e.trialWorker("p", work.Request{GPUs: 1}).Spec, 99*time.Hour)]
 	jobs := m.e.JobsInTheWay(worker.ID)
 	if jobs.AdvisedGPUs == 0 {
 		return
@@ -238,7 +238,7 @@ func (a advisedPool) tryAdvice(adviser *Engine, t *Task, state []byte) {
 	for _, r := range slices.Concat(x.Options.remedies, x.Alternatives.remedies) {
 		a.met["remedy: "+string(r.Kind)]++
 		m := a.copyOf(state)
-		switch after := m.e.tasks[m.follow(t, r)]; {
+		switch after := m.e.env.tasks[m.follow(t, r)]; {
 		case m.err != nil:
 			a.failf("%s; the remedy %q is refused: %v", told, r.Kind, m.err)
 		case r.Kind == remedy.Release && !after.gated():
@@ -255,7 +255,7 @@ func (a advisedPool) tryAdvice(adviser *Engine, t *Task, state []byte) {
 	why, m := adviser.explainer.whyWaiting(t), a.copyOf(state)
 	a.met["cause: "+string(why.obstacle)]++
 	m.remove(t, why)
-	if after := m.e.tasks[t.ID]; after.IsQueued() && m.e.StateReason(after) == why.Reason {
+	if after := m.e.env.tasks[t.ID]; after.IsQueued() && m.e.StateReason(after) == why.Reason {
 		a.failf("%s, and the same without that cause (%s)", told, why.obstacle)
 	}
 }

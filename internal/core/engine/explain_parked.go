@@ -61,7 +61,7 @@ func (e *Engine) ForgottenShells(pool string) (ids []work.TaskID) {
 	}
 	for _, l := range e.leases.sorted() {
 		t := l.task
-		if at := t.detachedDeadline(); t.pool.Name == pool && t.hasOpenLease() && t.lease == l && at != 0 && at < e.now &&
+		if at := t.detachedDeadline(); t.pool.Name == pool && t.hasOpenLease() && t.lease == l && at != 0 && at < e.env.now &&
 			t.idleDeadline() == 0 && t.idleAction() != work.IdleStop && !e.idle.canParkNow(t) {
 			ids = append(ids, t.ID)
 		}

@@ -14,7 +14,7 @@ import (
 // NotePodObstacles replaces what is known of such obstacles. Like Protect, it is sent repeatedly and not persisted.
 type NotePodObstacles work.PodObstacles
 
-func (ev NotePodObstacles) apply(e *Engine) { e.podObstacles = work.PodObstacles(ev) }
+func (ev NotePodObstacles) apply(e *Engine) { e.env.podObstacles = work.PodObstacles(ev) }
 
 // whyPodsStay returns a clause that names the obstacle between a task and the GPUs of other pods, or "".
 func (ex *explainer) whyPodsStay(t *Task) string {

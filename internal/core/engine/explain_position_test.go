@@ -165,7 +165,7 @@ func drawShownStarts(seed uint64, withLimits bool) (l sweepLab, shown map[work.T
 			MaxRuntime: pickOf(l.rng, 0, runs*3/2, runs*3/2, 3*runs, 24*time.Hour),
 		}
 		for range pickOf(l.rng, 1, 1, 1, gpus) {
-			if id := l.submit(s, l.between(0.6, 1.4, runs)); l.e.tasks[id].IsQueued() {
+			if id := l.submit(s, l.between(0.6, 1.4, runs)); l.e.env.tasks[id].IsQueued() {
 				x, _ := l.e.Explain(id)
 				shown[id] = shownStart{x, len(starts), l.e.Positions("p")}
 			}

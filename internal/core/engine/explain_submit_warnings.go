@@ -14,8 +14,8 @@ func (e *Engine) DescribeLoneFraction(t *Task) string {
 	if r.Milli == 0 || r.Milli > 500 || !t.pool.CanPartition() {
 		return ""
 	}
-	for _, index := range e.cluster.CandidateModels(t.pool.Name, r) {
-		m := e.cluster.ModelAt(index)
+	for _, index := range e.env.cluster.CandidateModels(t.pool.Name, r) {
+		m := e.env.cluster.ModelAt(index)
 		fits := r.FractionalFits(m)
 		if len(fits) == 0 || fits[0].Profile < 0 || m.Profiles[fits[0].Profile].MaxPerGPU > 1 {
 			continue

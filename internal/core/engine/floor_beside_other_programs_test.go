@@ -14,7 +14,7 @@ func (l floorLab) workerWith(r work.Request) *Task {
 
 func TestOnlyModelsRunBesideOtherPrograms(t *testing.T) {
 	l := newFloorLab(t, 4, work.Floor{GPUs: 1})
-	inv := Inventory{Site: "test", Hosts: []gpu.HostInfo{l.e.hostAt(0).Info}}
+	inv := Inventory{Site: "test", Hosts: []gpu.HostInfo{l.e.env.hostAt(0).Info}}
 	for i, mib := range []int64{79 << 10, 512, 256} {
 		inv.Verdicts = append(inv.Verdicts, Verdict{GPUID: fmt.Sprint("0.", i), Action: gpu.VerdictCordon, Reason: "ann runs ffmpeg", Remedy: "stop it", ForeignMiB: mib})
 	}
@@ -28,15 +28,15 @@ func TestOnlyModelsRunBesideOtherPrograms(t *testing.T) {
 	l.expect(work.Queued, job, l.workerWith(request))
 	l.says(l.e.StateReason(job).Msg, "ann runs ffmpeg: stop it")
 
-	worker := l.e.leasesOnGPU(1)[0].task
+	worker := l.e.env.leasesOnGPU(1)[0].task
 	l.step(SetGPUVerdict{GPU: 1, Action: gpu.VerdictDrain, By: "admin"})
 	l.expect(work.StateRunning, worker) // The endpoint ends it after its streams.
 }
 
 func TestWorkerGetsUnlikeGPUsInItsOrder(t *testing.T) {
 	l := newFloorLab(t, 2, work.Floor{GPUs: 1})
-	host := l.e.hostAt(0).Info
-	other := l.e.cluster.Geometry(0).Model
+	host := l.e.env.hostAt(0).Info
+	other := l.e.env.cluster.Geometry(0).Model
 	other.Key = "other"
 	host.GPUs = append(host.GPUs[:2:2], gpu.GPUInfo{ID: "other", Model: other.Key})
 	l.step(Inventory{Site: "test", Models: []gpu.Model{other}, Hosts: []gpu.HostInfo{host}})

@@ -31,7 +31,7 @@ type SetFloor FloorSet
 
 func (ev SetFloor) apply(e *Engine) {
 	if p := e.pools.byName[ev.Pool]; p != nil && !reflect.DeepEqual(p.Floor, ev.Floor) {
-		e.emit(FloorSet(ev))
+		e.step.emit(FloorSet(ev))
 	}
 }
 

@@ -39,7 +39,7 @@ func (l floorLab) job(gpus int, s work.Spec) *Task {
 	if s.Tenant == "" {
 		s.Tenant = "a"
 	}
-	return l.e.tasks[l.submit(s, 999*time.Hour)]
+	return l.e.env.tasks[l.submit(s, 999*time.Hour)]
 }
 
 func (l floorLab) worker() *Task {
@@ -228,7 +228,7 @@ func TestBookingHasGPUsOfOneKind(t *testing.T) {
 func TestLeaseRunsUntilDistantBooking(t *testing.T) {
 	l := newFloorLab(t, 1, work.Floor{})
 	l.step(Book{Tenant: "b", Pool: "p", GPUs: 1, From: l.now.Add(48 * time.Hour), Duration: time.Hour})
-	lease := l.e.tasks[l.step(Submit{work.Spec{Tenant: "a", Pool: "p", LeaseTTL: 99 * time.Hour, Grace: time.Second, Request: work.Request{GPUs: 1}}})]
+	lease := l.e.env.tasks[l.step(Submit{work.Spec{Tenant: "a", Pool: "p", LeaseTTL: 99 * time.Hour, Grace: time.Second, Request: work.Request{GPUs: 1}}})]
 	l.says(l.e.DescribeBorrowing(lease), "booking begins")
 	l.pass(l.now.Add(48*time.Hour + time.Minute))
 	l.expect(work.Failed, lease)
@@ -260,7 +260,7 @@ func TestFloorAmongNeighbours(t *testing.T) {
 		n.e.Follow(func(f Fact) {
 			if c, ok := f.(LeaseClosing); ok && c.Reason.Code == work.Preempted && guarantee == 0 {
 				if by := n.e.pools.preemptorOf(c.Task); by != nil && by.Spec.IsModelWorker() {
-					n.expect("consent", n.e.mayBorrowFloor(n.e.tasks[c.Task]), n.e.tasks[c.Task])
+					n.expect("consent", n.e.env.mayBorrowFloor(n.e.env.tasks[c.Task]), n.e.env.tasks[c.Task])
 				}
 			}
 		})

@@ -17,7 +17,7 @@ func (e *Engine) unguaranteedFloor() (floor, left int) {
 		return 0, 0
 	}
 	for _, p := range e.pools.all {
-		capacity, _, _ := e.cluster.Capacity(p.Name)
+		capacity, _, _ := e.env.cluster.Capacity(p.Name)
 		left += capacity
 		if capacity > 0 && e.pools.hasFloor(p) {
 			floor += max(e.pools.floorSize(p, 0), 1)

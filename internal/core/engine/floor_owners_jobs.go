@@ -166,13 +166,13 @@ type ResizeWorker struct {
 
 func (ev ResizeWorker) apply(e *Engine) {
 	if to, why := e.placer.nextWorkerSize(ev); why.Code != "" {
-		e.lifecycle.resizeInPlace(e.tasks[ev.Worker], []work.Slice{to}, why)
+		e.lifecycle.resizeInPlace(e.env.tasks[ev.Worker], []work.Slice{to}, why)
 	}
 }
 
 // ResizesWorker reports whether the event would resize its worker, or a resize of that is under way.
 func (e *Engine) ResizesWorker(ev ResizeWorker) bool {
-	if t := e.tasks[ev.Worker]; t != nil && t.hasOpenLease() && t.lease.Parts[0].ResizeTo != nil {
+	if t := e.env.tasks[ev.Worker]; t != nil && t.hasOpenLease() && t.lease.Parts[0].ResizeTo != nil {
 		return true
 	}
 	_, why := e.placer.nextWorkerSize(ev)

@@ -18,16 +18,16 @@ func (e *Engine) ModelGPUs(pool string) (hosts []work.HostGPUs) {
 	}
 	var withWorkers, free, withJobs []int // the index in hosts of each GPU
 	for _, g := range e.placer.suitableGPUs(p, work.Request{GPUs: 1}) {
-		if !e.inService(g) {
+		if !e.env.inService(g) {
 			continue
 		}
-		name := e.hostAt(g.Host).Info.Name
+		name := e.env.hostAt(g.Host).Info.Name
 		i := slices.IndexFunc(hosts, func(h work.HostGPUs) bool { return h.Host == name })
 		if i < 0 {
 			i = len(hosts)
 			hosts = append(hosts, work.HostGPUs{Host: name})
 		}
-		switch leases := e.leasesOnGPU(g.Number); {
+		switch leases := e.env.leasesOnGPU(g.Number); {
 		case slices.ContainsFunc(leases, func(l *Lease) bool { return l.task.IsModelWorker() }):
 			withWorkers = append(withWorkers, i)
 		case !slices.ContainsFunc(leases, func(l *Lease) bool { return l.task.Loan != floorLoan }): // A borrower is preempted for them.
@@ -64,7 +64,7 @@ func (e *Engine) DescribeEffectOnModels(t *Task) string {
 		left += h.ForModels
 	}
 	if t.IsQueued() {
-		left -= (e.minMilli(t) + 999) / 1000
+		left -= (e.env.minMilli(t) + 999) / 1000
 	}
 	if left >= floor.BesidePinsGPUs {
 		return ""

@@ -184,7 +184,7 @@ func (e *Engine) Reclaim(pool string, idle []work.TaskID) (all []work.Reclaim) {
 		return nil
 	}
 	// A search that failed is repeated only after a change, or after searchInterval.
-	state := [3]uint64{e.factsApplied, uint64(len(idle)), uint64(e.now) / uint64(searchInterval)}
+	state := [3]uint64{e.env.factsApplied, uint64(len(idle)), uint64(e.env.now) / uint64(searchInterval)}
 	if state != p.failedReclaim {
 		idleFor := func(t *Task, id work.TaskID) bool {
 			return slices.Contains(idle, id) && (!p.Floor.InUse || !e.placer.awaitsQuiet(t) || slices.Contains(p.Floor.EmptyWorkers, id))

@@ -100,7 +100,7 @@ func (pe *preemption) mayBeDownFor(successor *Task, host int) bool {
 
 // WasDismissed reports whether a worker was preempted or cancelled, and so not lost to a fault or a drain.
 func (e *Engine) WasDismissed(worker work.TaskID) bool {
-	t := e.tasks[worker]
+	t := e.env.tasks[worker]
 	if t == nil {
 		return false
 	}

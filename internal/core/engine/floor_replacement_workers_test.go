@@ -147,8 +147,8 @@ func TestWorkerOnABrokenGPUHasNoPlaceInTheFloor(t *testing.T) {
 	old := l.worker()
 	l.job(1, work.Spec{CheckpointInterval: time.Minute})
 	l.slowStops = true
-	broken := Verdict{GPUID: l.e.gpuAt(old.lease.Parts[0].Slices[0].GPU).ID, Action: gpu.VerdictBroken}
-	inv := Inventory{Site: "test", Hosts: []gpu.HostInfo{l.e.hostAt(0).Info}, Verdicts: []Verdict{broken}}
+	broken := Verdict{GPUID: l.e.env.gpuAt(old.lease.Parts[0].Slices[0].GPU).ID, Action: gpu.VerdictBroken}
+	inv := Inventory{Site: "test", Hosts: []gpu.HostInfo{l.e.env.hostAt(0).Info}, Verdicts: []Verdict{broken}}
 	for _, lease := range l.e.leases.sorted() {
 		inv.Parts = append(inv.Parts, ObservedPart{inv.Hosts[0].Name, lease.owner(0)})
 	}

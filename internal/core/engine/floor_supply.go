@@ -36,11 +36,11 @@ func (e *Engine) ModelSupply(pool string) ModelSupply {
 		OthersGuarantee: e.quota.AnyGuaranteeBut(work.ModelsTenant),
 	}
 	for _, g := range e.placer.suitableGPUs(p, p.Floor.Request) {
-		if !e.inService(g) {
+		if !e.env.inService(g) {
 			continue
 		}
 		s.Total++
-		leases := e.leasesOnGPU(g.Number)
+		leases := e.env.leasesOnGPU(g.Number)
 		hasWorker := slices.ContainsFunc(leases, func(l *Lease) bool { return l.task.IsModelWorker() })
 		if hasWorker || !slices.ContainsFunc(leases, func(l *Lease) bool { return l.task.Loan != floorLoan }) {
 			s.Left++
@@ -61,17 +61,17 @@ func (e *Engine) ModelSupplyBeside(t *Task) ModelSupply {
 	if p.Floor == nil || t.IsModelWorker() || t.request().NeedsNoGPU() || t.Loan == floorLoan || e.DescribeEffectOnModels(t) != "" {
 		return ModelSupply{}
 	}
-	ofModels := e.cluster.CandidateModels(p.Name, p.Floor.Request)
-	if !slices.ContainsFunc(e.cluster.CandidateModels(p.Name, t.request()), func(m int) bool { return slices.Contains(ofModels, m) }) {
+	ofModels := e.env.cluster.CandidateModels(p.Name, p.Floor.Request)
+	if !slices.ContainsFunc(e.env.cluster.CandidateModels(p.Name, t.request()), func(m int) bool { return slices.Contains(ofModels, m) }) {
 		return ModelSupply{}
 	}
 	starting := 0
-	if a := e.arrays[t.Array]; a != nil {
+	if a := e.env.arrays[t.Array]; a != nil {
 		starting = max(min(len(a.tasks), cmp.Or(a.limit, a.size))-a.running, 0)
 	} else if t.IsQueued() {
 		starting = 1
 	}
 	s := e.ModelSupply(p.Name)
-	s.Left = max(s.Left-(starting*e.minMilli(t)+999)/1000, 0)
+	s.Left = max(s.Left-(starting*e.env.minMilli(t)+999)/1000, 0)
 	return s
 }

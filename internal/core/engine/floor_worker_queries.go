@@ -16,7 +16,7 @@ const requestPatience = 5 * time.Minute
 
 // JobsInTheWay says whether a queued model worker waits for other tasks, and until when.
 func (e *Engine) JobsInTheWay(worker work.TaskID) work.JobsInTheWay {
-	if t := e.tasks[worker]; waitsForGPUs(t) {
+	if t := e.env.tasks[worker]; waitsForGPUs(t) {
 		return e.preemption.jobsInTheWay(t)
 	}
 	return work.JobsInTheWay{}
@@ -24,8 +24,8 @@ func (e *Engine) JobsInTheWay(worker work.TaskID) work.JobsInTheWay {
 
 // TasksWillMakeRoom reports whether a queued worker gets GPUs while a request still waits, if no other worker leaves.
 func (e *Engine) TasksWillMakeRoom(worker work.TaskID) bool {
-	t := e.tasks[worker]
-	return !waitsForGPUs(t) || e.preemption.makesRoomBy(t, e.now.Add(requestPatience))
+	t := e.env.tasks[worker]
+	return !waitsForGPUs(t) || e.preemption.makesRoomBy(t, e.env.now.Add(requestPatience))
 }
 
 // waitsForGPUs reports whether a task, which may be nil, is queued and needs GPUs.
@@ -52,13 +52,13 @@ func (e *Engine) HasSpareGPUs(pool string, r work.Request) bool {
 // largest part of a GPU that other tasks leave, provided that it has minMiB of memory.
 func (e *Engine) Leftover(pool string, whole work.Request, minMiB int64) work.Request {
 	t := e.trialWorker(pool, whole)
-	if whole.IsFractional() && whole.Profile == "" && !e.cluster.Feasible(pool, whole, true /* onlyUsable */) &&
-		slices.ContainsFunc(e.cluster.GPUs, func(g *placement.GPU) bool { return e.ForeignMiB(g.Number) > 0 }) {
+	if whole.IsFractional() && whole.Profile == "" && !e.env.cluster.Feasible(pool, whole, true /* onlyUsable */) &&
+		slices.ContainsFunc(e.env.cluster.GPUs, func(g *placement.GPU) bool { return e.ForeignMiB(g.Number) > 0 }) {
 		return whole.WholeGPUs() // A GPU cannot be sliced under another program.
 	}
 	if t.pool == nil || whole.GPUs != 1 || len(whole.Indexes) > 0 || minMiB == 0 ||
 		t.pool.workerMilli > 0 || !t.pool.slicesGPUsFor(work.ModelsTenant) || !e.pools.hasFloor(t.pool) || e.pools.withinGuarantee(t) ||
-		e.preemption.waitForJobs(t).EndsBy(e.now.Add(requestPatience)) {
+		e.preemption.waitForJobs(t).EndsBy(e.env.now.Add(requestPatience)) {
 		return whole
 	}
 	if e.placer.restBesideOwner(t) != nil { // The worker gets that at first, and the whole GPU later.
@@ -94,9 +94,9 @@ func (e *Engine) DescribeOversized(t *Task) string { return e.placer.describeOve
 
 // Reclaimable reports whether a GPU is held only by model workers above the floor.
 func (e *Engine) Reclaimable(gpu int) bool {
-	held := e.gpuAt(gpu).Allocations
+	held := e.env.gpuAt(gpu).Allocations
 	return len(held) > 0 && !slices.ContainsFunc(held, func(a placement.Allocation) bool {
-		l := e.leaseOf(a.Owner)
+		l := e.env.leaseOf(a.Owner)
 		return l == nil || !e.placer.reclaimable(l)
 	})
 }

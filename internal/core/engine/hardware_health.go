@@ -59,10 +59,10 @@ type SetGPUVerdicts struct {
 }
 
 func (ev SetGPUVerdicts) apply(e *Engine) {
-	e.out.RefusedGPUs = map[int]error{}
+	e.step.out.RefusedGPUs = map[int]error{}
 	for _, n := range ev.GPUs {
 		if err := e.hardware.setOperatorVerdict(SetGPUVerdict{GPU: n, Action: ev.Action, Reason: ev.Reason, By: ev.By}); err != nil {
-			e.out.RefusedGPUs[n] = err
+			e.step.out.RefusedGPUs[n] = err
 		}
 	}
 }

@@ -94,13 +94,13 @@ func (e *Engine) State() (State, error) {
 func (e *Engine) smallState() smallState {
 	x := smallState{
 		Version:   Format,
-		Now:       e.now,
+		Now:       e.env.now,
 		LastID:    e.taskStore.lastID,
 		Tenants:   e.quota.Tenants(),
 		Defaults:  e.quota.Defaults(),
 		Accounts:  e.quota.Snapshot(),
 		Devices:   e.inventory.SnapshotDevices(),
-		CopyRates: e.copyRates,
+		CopyRates: e.env.copyRates,
 		Contents:  e.registry.Snapshot(),
 		Entries:   e.bookings.Snapshot(),
 	}
@@ -113,7 +113,7 @@ func (e *Engine) smallState() smallState {
 func (e *Engine) bulkState() bulkState {
 	return bulkState{
 		e.inventory.SnapshotHosts(),
-		copyAll(e.tasks),
+		copyAll(e.env.tasks),
 		slices.Clone(e.taskStore.ended),
 		e.leases.snapshot(),
 		e.predictor.forecast.State(),
@@ -163,9 +163,9 @@ func restore(cfg Config, s snapshot) (e *Engine, err error) {
 	if e.predictor.forecast, err = forecast.Restore(cfg.Forecast, s.Forecast); err != nil {
 		return nil, fmt.Errorf("the snapshot is not usable: %w", err)
 	}
-	e.now = s.Now
+	e.env.now = s.Now
 	// Deadlines are not enforced for a grace period after a restart. The first Step sets the real end of that period.
-	e.recoveryGraceEnd = never
+	e.env.recoveryGraceEnd = never
 	for _, m := range s.Models {
 		if err := m.Validate(); err != nil { // an invalid model could make its placement tables huge
 			return nil, fmt.Errorf("the snapshot is not usable: %w", err)
@@ -178,7 +178,7 @@ func restore(cfg Config, s snapshot) (e *Engine, err error) {
 	e.pools.restoreStates(s)
 	e.bookings.Restore(s.Entries)
 	for i, d := range s.Demand {
-		e.cluster.SetDemand(s.Pools[i].Name, d)
+		e.env.cluster.SetDemand(s.Pools[i].Name, d)
 	}
 	for _, t := range s.Tenants {
 		e.record(TenantSet{Tenant: t})
@@ -186,7 +186,7 @@ func restore(cfg Config, s snapshot) (e *Engine, err error) {
 	e.record(DefaultsSet{Defaults: s.Defaults})
 	e.registry.Restore(s.Contents)
 	e.inventory.Restore(s.Hosts, s.Devices)
-	maps.Copy(e.copyRates, s.CopyRates)
+	maps.Copy(e.env.copyRates, s.CopyRates)
 	e.pools.refreshPrepartitioned()
 	e.taskStore.restore(s)
 	for _, l := range s.Leases {

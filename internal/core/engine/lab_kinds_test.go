@@ -214,7 +214,7 @@ func PlayKindLimits(t *testing.T, installed work.Pool) {
 					})
 				}
 				if task.IsRunning() {
-					got := l.e.gpuAt(task.lease.Parts[0].Slices[0].GPU).Model
+					got := l.e.env.gpuAt(task.lease.Parts[0].Slices[0].GPU).Model
 					l.expect("kind", task.Kind == got, "task %d runs on %s, and says %s", task.ID, got, task.Kind)
 				}
 				if used, limit := task.LimitUsed(l.now), l.rules.limitOn(task.Kind, task.Tenant()); task.Kind != "" && used >= limit {

@@ -77,13 +77,13 @@ func (ev NoteStatus) apply(e *Engine) { e.sites.noteStatus(ev) }
 
 // apply starts a scheduling pass if a running task has lost its protection.
 func (ev Protect) apply(e *Engine) {
-	for id := range e.pdbProtected { // map order is irrelevant: any match has the same effect
-		if t := e.tasks[id]; t != nil && t.IsRunning() && !ev.Tasks[id] {
+	for id := range e.env.pdbProtected { // map order is irrelevant: any match has the same effect
+		if t := e.env.tasks[id]; t != nil && t.IsRunning() && !ev.Tasks[id] {
 			e.searchAgainFor(func(*Task) bool { return true })
 			break
 		}
 	}
-	e.pdbProtected = ev.Tasks
+	e.env.pdbProtected = ev.Tasks
 }
 
 // rebind releases the slices of all misplaced members before any takes new ones, so that two pods
@@ -142,13 +142,13 @@ func (sr *siteReports) trim(o work.Owner, p *Part, keep int) {
 }
 
 func (ev StartOverdue) apply(e *Engine) {
-	t := e.tasks[ev.Task]
+	t := e.env.tasks[ev.Task]
 	if t == nil || t.Epoch != ev.Epoch || !t.hasOpenLease() {
 		return
 	}
 	// couldUse reports whether a queued task lacks only capacity, and may run on the host of t's first member.
 	couldUse := func(o *Task) bool {
-		return e.placer.whyBlocked(o).Code == "" && e.cluster.AllowsHost(&o.Spec.Request, e.hostAt(t.lease.Parts[0].Host))
+		return e.placer.whyBlocked(o).Code == "" && e.env.cluster.AllowsHost(&o.Spec.Request, e.env.hostAt(t.lease.Parts[0].Host))
 	}
 	if ev.EvenIfQueueEmpty || slices.ContainsFunc(e.pools.queuedTasks(t.pool), couldUse) {
 		e.lifecycle.close(t.lease, work.Queued, work.AllocTimeout.Reasonf("%s; it is requeued with back-off", ev.Reason))
@@ -295,7 +295,7 @@ func (ls *leaseStore) applyPodBindingChanged(f PodBindingChanged) {
 // checkChargeKept verifies that rebinding never raises a tenant's usage, and never drops the quota charge of a member
 // that may still run.
 func (h *HistoryChecker) checkChargeKept(f PodBindingChanged) error {
-	_, p := h.replica.mustPart(f.Owner)
+	_, p := h.replica.env.mustPart(f.Owner)
 	before, after := p.Milli(), f.Part.Milli()
 	droppedEarly := after == 0 && before > 0 && p.Phase != PhaseEnded
 	if after > before || droppedEarly {

@@ -68,7 +68,7 @@ func withdrawn(p mutator) (Phase, error) {
 	m.ledger = NewHistoryChecker(testConfig())
 	m.setUp(work.Pool{Elastic: work.PoolElastic{OnIdle: map[work.Class]work.IdleAction{work.Interactive: work.IdlePark}}}, 1, 1, work.Tenant{Name: "a"}, work.Tenant{Name: "b"})
 	id := m.submit(work.Spec{Tenant: "a", Class: work.Interactive, Request: work.Request{GPUs: 1}}, time.Hour)
-	o := m.e.tasks[id].lease.owner(0)
+	o := m.e.env.tasks[id].lease.owner(0)
 	m.now = m.now.Add(time.Minute)
 	m.take(m.e.Step(m.now, Usage{[]UsageSample{{o, time.Minute, 0, 9000}}}))
 	out := m.e.Step(m.now, Submit{work.Spec{Tenant: "b", Pool: "p", Command: []string{"x"}, Request: work.Request{GPUs: 1}, CheckpointInterval: time.Hour}})
@@ -76,7 +76,7 @@ func withdrawn(p mutator) (Phase, error) {
 	m.take(out)
 	m.take(m.e.Step(m.now, Cancel{Task: waits, By: "ann"}))
 	m.take(m.e.Step(m.now, SuspendDone{Owner: o}))
-	return m.e.tasks[id].lease.Parts[0].Phase, m.err
+	return m.e.env.tasks[id].lease.Parts[0].Phase, m.err
 }
 
 // TestCancelledPreemptorSparesVictim checks that a victim keeps running if its preemptor is cancelled.
@@ -84,7 +84,7 @@ func TestCancelledPreemptorSparesVictim(t *testing.T) {
 	if phase, err := withdrawn(nil); phase != PhaseResuming || err != nil {
 		t.Errorf("victim phase = %s, error %v; want resuming", phase, err)
 	}
-	forgets := after(func(e *Engine, f Suspending) { e.tasks[f.Owner.Task].lease.Preemptor = 0 })
+	forgets := after(func(e *Engine, f Suspending) { e.env.tasks[f.Owner.Task].lease.Preemptor = 0 })
 	if _, err := withdrawn(forgets); err == nil || !strings.Contains(err.Error(), "stays suspended for task") {
 		t.Errorf("the mutation was not detected: %v", err)
 	}

@@ -37,33 +37,33 @@ func after[F Fact](do func(*Engine, F)) mutator {
 // quotas and restoring.
 var queueMutations = []mutation{
 	{"reservations belong to queued tasks", "a reservation names the wrong task", after(func(e *Engine, f ReservationSet) {
-		if r := e.tasks[f.Task].Reservation(); r != nil {
+		if r := e.env.tasks[f.Task].Reservation(); r != nil {
 			r.Task = 1
 		}
 	}), "which is not in its queue", false},
 	{"a GPU is reserved at most once", "a reservation is duplicated", after(func(e *Engine, f ReservationSet) {
-		p := e.tasks[f.Task].pool
-		if r := e.tasks[f.Task].Reservation(); r != nil {
+		p := e.env.tasks[f.Task].pool
+		if r := e.env.tasks[f.Task].Reservation(); r != nil {
 			p.Reservations = append(p.Reservations, r)
 		}
 	}), "GPU", false},
 	{"reserved capacity is not allocatable", "a reserved GPU is released", after(func(e *Engine, f ReservationSet) {
-		if r := e.tasks[f.Task].Reservation(); r != nil && r.Parts[0].CPUMilli == 0 {
-			e.cluster.Unreserve(r.Parts[0])
+		if r := e.env.tasks[f.Task].Reservation(); r != nil && r.Parts[0].CPUMilli == 0 {
+			e.env.cluster.Unreserve(r.Parts[0])
 		}
 	}), "is reserved: true", true},
 	{"reserved capacity is not allocatable", "reserved CPU is released twice", after(func(e *Engine, f ReservationSet) {
-		if r := e.tasks[f.Task].Reservation(); r != nil && r.Parts[0].CPUMilli > 0 {
-			e.cluster.Unreserve(work.Part{Host: r.Parts[0].Host, CPUMilli: r.Parts[0].CPUMilli})
+		if r := e.env.tasks[f.Task].Reservation(); r != nil && r.Parts[0].CPUMilli > 0 {
+			e.env.cluster.Unreserve(work.Part{Host: r.Parts[0].Host, CPUMilli: r.Parts[0].CPUMilli})
 		}
 	}), "mCPU", false},
 	{"the lender index matches the parked tasks", "a resumed task stays in the index", after(func(e *Engine, f Placed) {
 		if f.ResumedFromEpoch != 0 {
-			e.leases.parkedTasksByGPU[f.Parts[0].Slices[0].GPU] = append(e.leases.parkedTasksByGPU[f.Parts[0].Slices[0].GPU], e.tasks[f.Task])
+			e.leases.parkedTasksByGPU[f.Parts[0].Slices[0].GPU] = append(e.leases.parkedTasksByGPU[f.Parts[0].Slices[0].GPU], e.env.tasks[f.Task])
 		}
 	}), "parked tasks:", false},
 	{"the lender index matches the parked tasks", "a parked task is missing", after(func(e *Engine, f Freed) {
-		if _, p := e.part(f.Owner); p != nil && p.Phase == PhaseParked {
+		if _, p := e.env.part(f.Owner); p != nil && p.Phase == PhaseParked {
 			delete(e.leases.parkedTasksByGPU, p.ParkedSlices[0].GPU)
 		}
 	}), "parked tasks:", false},
@@ -71,7 +71,7 @@ var queueMutations = []mutation{
 		return func(f Fact) Fact {
 			if s, ok := f.(Freed); ok {
 				e.record(f)
-				if _, p := e.part(s.Owner); p != nil && p.Phase == PhaseParked {
+				if _, p := e.env.part(s.Owner); p != nil && p.Phase == PhaseParked {
 					for _, t := range e.Tasks() {
 						if t.inQueue {
 							t.Spec.NoPreempt = false
@@ -82,7 +82,7 @@ var queueMutations = []mutation{
 			}
 			if p, ok := f.(Placed); ok {
 				e.record(f)
-				if t := e.tasks[p.Task]; p.ResumedFromEpoch == 0 && anyGPU(p.Parts, e.leases.isClaimed) {
+				if t := e.env.tasks[p.Task]; p.ResumedFromEpoch == 0 && anyGPU(p.Parts, e.leases.isClaimed) {
 					t.Spec.NoPreempt = true
 				}
 				return nil
@@ -91,17 +91,17 @@ var queueMutations = []mutation{
 		}
 	}, "cannot be preempted", true},
 	{"the idle list matches the idle tasks", "a suspended task stays in the list", after(func(e *Engine, f Suspending) {
-		t := e.tasks[f.Owner.Task]
+		t := e.env.tasks[f.Owner.Task]
 		t.pool.idle = append(t.pool.idle, t)
 	}), "idle [", false},
-	{"counters match a recount", "a placed task still counts as queued", after(func(e *Engine, f Placed) { e.tasks[f.Task].pool.waiting++ }), "a recount", false},
+	{"counters match a recount", "a placed task still counts as queued", after(func(e *Engine, f Placed) { e.env.tasks[f.Task].pool.waiting++ }), "a recount", false},
 	{"counters match a recount", "a tenant's running count is not decremented", after(func(e *Engine, f StateChanged) {
-		if f.State.Terminal() && e.tasks[f.Task].Epoch > 0 {
-			e.quota.AddUsage(e.tasks[f.Task].Spec.Tenant, quota.Usage{Running: 1})
+		if f.State.Terminal() && e.env.tasks[f.Task].Epoch > 0 {
+			e.quota.AddUsage(e.env.tasks[f.Task].Spec.Tenant, quota.Usage{Running: 1})
 		}
 	}), "a recount", true},
 	{"counters match a recount", "an account is charged twice", after(func(e *Engine, f Placed) {
-		if t := e.tasks[f.Task]; len(t.lease.Parts[0].Slices) > 0 {
+		if t := e.env.tasks[f.Task]; len(t.lease.Parts[0].Slices) > 0 {
 			e.pools.charge(t, t.lease.Parts[0].Part, 1)
 		}
 	}), "a recount", false},
@@ -111,8 +111,8 @@ var queueMutations = []mutation{
 		}
 	}), "thousandths of training", false},
 	{"counters match a recount", "the borrower count is not decremented", after(func(e *Engine, f Freed) {
-		if l, _ := e.part(f.Owner); l != nil && e.borrows(l) {
-			e.pools.byName[e.cluster.Hosts[l.Parts[0].Host].Pool].borrowers++
+		if l, _ := e.env.part(f.Owner); l != nil && e.env.borrows(l) {
+			e.pools.byName[e.env.cluster.Hosts[l.Parts[0].Host].Pool].borrowers++
 		}
 	}), "borrowers", false},
 	{"counters match a recount", "pool weights are stale after a tenant update", func(e *Engine) func(Fact) Fact {
@@ -131,19 +131,19 @@ var queueMutations = []mutation{
 		}
 	}, "weights", false},
 	{"an array stays within its concurrency limit", "running tasks are not counted", after(func(e *Engine, f Placed) {
-		if a := e.arrays[e.tasks[f.Task].Array]; a != nil {
+		if a := e.env.arrays[e.env.tasks[f.Task].Array]; a != nil {
 			a.running--
 		}
 	}), "array", false},
 	{"held tasks are not placed", "a held task is enqueued", after(func(e *Engine, f HoldChanged) {
-		if t := e.tasks[f.Task]; f.On {
+		if t := e.env.tasks[f.Task]; f.On {
 			e.pools.enqueue(t)
 		}
 	}), "queued: true", false},
 	{"a task waits for its dependencies", "a finished dependency is counted twice", before(func(e *Engine, f StateChanged) {
 		if f.State.Terminal() {
 			for _, id := range e.taskStore.dependents[f.Task] {
-				if o := e.tasks[id]; o != nil && o.State == work.Queued {
+				if o := e.env.tasks[id]; o != nil && o.State == work.Queued {
 					o.PendingDependencies--
 				}
 			}
@@ -156,7 +156,7 @@ var queueMutations = []mutation{
 				return f
 			}
 			e.record(f)
-			if t := e.tasks[s.Task]; t.PendingDependencies > 0 {
+			if t := e.env.tasks[s.Task]; t.PendingDependencies > 0 {
 				t.PendingDependencies = 0
 				if !t.gated() {
 					e.taskStore.updateGate(t)
@@ -176,7 +176,7 @@ var queueMutations = []mutation{
 	}, "running tasks before one more is placed", true},
 	{"a task that has run never expires", "a requeue clears the start time", after(func(e *Engine, f StateChanged) {
 		if f.State == work.Queued {
-			t := e.tasks[f.Task]
+			t := e.env.tasks[f.Task]
 			t.StartedAt = 0
 			e.pools.startTTL(t)
 		}
@@ -206,7 +206,7 @@ var queueMutations = []mutation{
 				return f
 			}
 			e.record(f)
-			if t := e.tasks[s.Task]; t.inQueue {
+			if t := e.env.tasks[s.Task]; t.inQueue {
 				e.pools.dequeue(t)
 				e.pools.enqueue(t)
 				t.pool.queue.Remove(t.subQueueKey, t.item)

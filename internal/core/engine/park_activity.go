@@ -54,7 +54,7 @@ func (ip *idlePolicy) activityDefersIdle(t *Task) bool {
 // MayParkIdle reports whether an idle policy might act on a task: its GPUs are idle or not yet measured, and it could
 // be parked, or it is a detached shell.
 func (e *Engine) MayParkIdle(id work.TaskID) bool {
-	t := e.tasks[id]
+	t := e.env.tasks[id]
 	if t == nil ||
 		t.window != nil && t.window.LastSampleAt() != 0 && t.window.GPUsIdleSince() == 0 { // sampled, and not idle
 		return false
@@ -66,7 +66,7 @@ func (e *Engine) MayParkIdle(id work.TaskID) bool {
 
 // WakeIsBlocked reports whether a parked task was woken, has no GPUs yet, and is not preempting anyone for them.
 func (e *Engine) WakeIsBlocked(id work.TaskID) bool {
-	t := e.tasks[id]
+	t := e.env.tasks[id]
 	return t != nil && t.IsParked() && t.inQueue && !t.isPreempting()
 }
 

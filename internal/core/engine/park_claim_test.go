@@ -209,7 +209,7 @@ func TestClaimEndsOnTimeAfterARestart(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	e, err := Restore(l.e.cfg, state)
+	e, err := Restore(l.e.env.cfg, state)
 	if err != nil {
 		t.Fatal(err)
 	}

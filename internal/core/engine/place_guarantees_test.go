@@ -15,11 +15,11 @@ import (
 // checkNoMissedPreemption detects missed wakeups: no queued task may be able to preempt without having done so.
 func checkNoMissedPreemption(e *Engine) error {
 	for _, p := range e.pools.all {
-		lifted := e.suspendReservations(slices.DeleteFunc(slices.Clone(p.Reservations), (*Reservation).preempts))
+		lifted := e.env.suspendReservations(slices.DeleteFunc(slices.Clone(p.Reservations), (*Reservation).preempts))
 		for l := range p.queue.AllSubQueues() { // map order is irrelevant: any violation may be reported
-			t := e.tasks[l.First().ID]
+			t := e.env.tasks[l.First().ID]
 			x := e.preemption.newPreemptor(t)
-			if x == nil || !x.withinGuarantee || x.woken && e.now < t.nextPreemptAt || e.placer.whyBlocked(t).Code != "" {
+			if x == nil || !x.withinGuarantee || x.woken && e.env.now < t.nextPreemptAt || e.placer.whyBlocked(t).Code != "" {
 				continue
 			}
 			room, _ := x.chooseVictims()
@@ -27,7 +27,7 @@ func checkNoMissedPreemption(e *Engine) error {
 				return fmt.Errorf("task %d is within its tenant's guarantee, and nobody asked %v to yield", t.ID, room.Victims)
 			}
 		}
-		e.reinstateReservations(p, lifted)
+		e.env.reinstateReservations(p, lifted)
 	}
 	return nil
 }
@@ -70,8 +70,8 @@ func TestGuaranteeInAllPools(t *testing.T) {
 			if !ok {
 				return f
 			}
-			_, part := e.part(s.Owner)
-			here := e.cluster.Hosts[part.Host].Pool
+			_, part := e.env.part(s.Owner)
+			here := e.env.cluster.Hosts[part.Host].Pool
 			full := map[*pool]bool{}
 			for _, p := range e.pools.all {
 				full[p] = p.needsPass

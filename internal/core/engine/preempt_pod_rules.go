@@ -17,12 +17,12 @@ type SetPodRules struct{ Workloads map[string]work.PodRules }
 
 func (ev SetPodRules) apply(e *Engine) {
 	changed := map[string]bool{}
-	for name, old := range e.podRules { // map order is irrelevant: a set
+	for name, old := range e.env.podRules { // map order is irrelevant: a set
 		if !reflect.DeepEqual(old, ev.Workloads[name]) {
 			changed[name] = true
 		}
 	}
-	e.podRules = ev.Workloads
+	e.env.podRules = ev.Workloads
 	if len(changed) == 0 {
 		return
 	}
@@ -31,7 +31,7 @@ func (ev SetPodRules) apply(e *Engine) {
 
 // searchAgainFor repeats some queued tasks' searches for victims at once, after a change that no fact records.
 func (e *Engine) searchAgainFor(isAffected func(*Task) bool) {
-	for _, t := range e.tasks { // map order is irrelevant: the iterations are independent
+	for _, t := range e.env.tasks { // map order is irrelevant: the iterations are independent
 		if t.IsQueued() && isAffected(t) {
 			t.nextPreemptAt = 0
 			t.failedSearch = failedSearch{}

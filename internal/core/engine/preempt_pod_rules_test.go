@@ -34,9 +34,9 @@ func TestPreemptionMustHelp(t *testing.T) {
 				l.pass(l.now.Add(11 * time.Minute))
 			}
 			victims := func() ids {
-				return slices.DeleteFunc(ids{own, older, newer}, func(id work.TaskID) bool { return l.e.tasks[id].IsRunning() })
+				return slices.DeleteFunc(ids{own, older, newer}, func(id work.TaskID) bool { return l.e.env.tasks[id].IsRunning() })
 			}
-			hosts := map[string]work.HostRule{l.e.hostAt(0).Info.Name: c.rule}
+			hosts := map[string]work.HostRule{l.e.env.hostAt(0).Info.Name: c.rule}
 			l.step(SetPodRules{map[string]work.PodRules{"w": {Ports: []string{"80"}, Hosts: hosts}}})
 			for range c.tasks {
 				l.job(1, work.Spec{Tenant: "b", AdoptedWorkload: "w", Request: work.Request{Members: c.members}})

@@ -11,7 +11,7 @@ import (
 // healthEvent draws an operator's or a driver's verdict on a GPU, or a program's fault.
 func (w *world) healthEvent() Event {
 	host := w.hosts[w.health.IntN(len(w.hosts))]
-	g := w.e.cluster.GPUByID(host.GPUs[w.health.IntN(len(host.GPUs))].ID)
+	g := w.e.env.cluster.GPUByID(host.GPUs[w.health.IntN(len(host.GPUs))].ID)
 	if g == nil {
 		return nil // its host has not been seen yet
 	}
@@ -76,7 +76,7 @@ type verdictPair struct{ operator, driver VerdictRecord }
 func (w *world) said() map[string]verdictPair {
 	out := map[string]verdictPair{}
 	for _, x := range w.e.inventory.SnapshotDevices().GPUs {
-		out[w.e.cluster.GPUs[x.GPU].ID] = w.wordOn(x.GPU)
+		out[w.e.env.cluster.GPUs[x.GPU].ID] = w.wordOn(x.GPU)
 	}
 	return out
 }

@@ -136,10 +136,12 @@ func playGuarantee(seed uint64, p mutator) (waited int, err error) {
 	for range 150 {
 		n.misbehave()
 		n.pass(n.now.Add(time.Duration(n.rng.IntN(180)) * time.Second))
-		mine = slices.DeleteFunc(mine, func(id work.TaskID) bool { return n.e.tasks[id].State.Terminal() && !n.e.tasks[id].HoldsResources() })
+		mine = slices.DeleteFunc(mine, func(id work.TaskID) bool {
+			return n.e.env.tasks[id].State.Terminal() && !n.e.env.tasks[id].HoldsResources()
+		})
 		left := guarantee
 		for _, id := range mine {
-			t := n.e.tasks[id]
+			t := n.e.env.tasks[id]
 			left -= t.Spec.Request.GPUs
 			if t.State == work.Queued && n.now.Sub(t.QueuedAt) > testMinRuntime+restartNotice+testGrace {
 				return 0, n.late(id, "though it is within its guarantee")
@@ -175,7 +177,7 @@ func playReservation(seed uint64, p mutator) (preempted int, err error) {
 	n.e.Follow(func(f Fact) {
 		if given != nil {
 			given.holders = slices.DeleteFunc(given.holders, func(id work.TaskID) bool {
-				gone := !n.e.tasks[id].HoldsResources()
+				gone := !n.e.env.tasks[id].HoldsResources()
 				if gone {
 					given.at = max(given.at, n.now)
 				}
@@ -199,14 +201,14 @@ func playReservation(seed uint64, p mutator) (preempted int, err error) {
 			n.misbehave()
 		}
 		n.pass(n.now.Add(time.Duration(n.rng.IntN(120)) * time.Second))
-		if t := n.e.tasks[mine]; n.err == nil && (t == nil || t.State.Terminal()) {
+		if t := n.e.env.tasks[mine]; n.err == nil && (t == nil || t.State.Terminal()) {
 			mine = n.submit(work.Spec{Tenant: "a", TTL: 20 * time.Minute, TTLIsPoolDefault: true, Request: work.Request{GPUs: 2 + n.rng.IntN(5)}}, n.minutes(5))
 		}
 		switch {
 		case given == nil:
 		case n.started[given.task] != 0:
 			given = nil
-		case n.e.tasks[given.task].State == work.Expired:
+		case n.e.env.tasks[given.task].State == work.Expired:
 			return 0, n.late(given.task, "and has expired with a reservation")
 		case len(given.holders) == 0 && n.now > given.at.Add(restartNotice+testGrace):
 			return 0, n.late(given.task, fmt.Sprintf("%s beyond its reservation", n.now.Sub(given.at)))
@@ -219,16 +221,16 @@ func playReservation(seed uint64, p mutator) (preempted int, err error) {
 // noteReservation returns the promise that holds after a fact. TestQueueRule checks who may take a reservation away.
 func (n *neighbourhood) noteReservation(given *promise, f ReservationSet) *promise {
 	switch {
-	case n.e.tasks[f.Task].Spec.Tenant != "a" || len(f.ReclaimVictims)+len(f.OtherVictims) > 0:
+	case n.e.env.tasks[f.Task].Spec.Tenant != "a" || len(f.ReclaimVictims)+len(f.OtherVictims) > 0:
 		return given
-	case len(gpusOf(f.Parts)) < n.e.tasks[f.Task].Spec.Request.GPUs:
+	case len(gpusOf(f.Parts)) < n.e.env.tasks[f.Task].Spec.Request.GPUs:
 		return nil
 	case f.Renewed && given != nil && given.task == f.Task:
 		return given
 	}
 	given = &promise{task: f.Task, at: n.now}
 	for _, g := range gpusOf(f.Parts) {
-		for _, l := range n.e.leasesOnGPU(g) {
+		for _, l := range n.e.env.leasesOnGPU(g) {
 			given.expect(l.task, l.task.Backfill)
 		}
 	}
@@ -238,7 +240,7 @@ func (n *neighbourhood) noteReservation(given *promise, f ReservationSet) *promi
 // noteStart adds the tasks that may start on reserved GPUs to a promise: backfilled ones, and those that wake.
 func (n *neighbourhood) noteStart(given *promise, f Placed) {
 	if given != nil && (f.Backfill.For == given.task || f.ResumedFromEpoch != 0) {
-		given.expect(n.e.tasks[f.Task], f.Backfill)
+		given.expect(n.e.env.tasks[f.Task], f.Backfill)
 	}
 }
 
@@ -298,15 +300,15 @@ func TestGuaranteeHoldsAgainstGreedyNeighbours(t *testing.T) {
 	t.Parallel()
 	checkPromise(t, playGuarantee, map[string]mutator{
 		"borrowers become non-preemptible": after(func(e *Engine, f Placed) {
-			if task := e.tasks[f.Task]; task.Spec.Tenant == "c" {
+			if task := e.env.tasks[f.Task]; task.Spec.Tenant == "c" {
 				task.Spec = new(*task.Spec)
 				task.Spec.NoPreempt = true
 			}
 		}),
 		"every start of a neighbour delays the next search for victims": after(func(e *Engine, _ StateChanged) {
-			for _, task := range e.tasks { // map order is irrelevant: the iterations are independent
+			for _, task := range e.env.tasks { // map order is irrelevant: the iterations are independent
 				if task.Spec.Tenant == "a" && task.State == work.Queued {
-					task.nextPreemptAt = e.now.Add(testMinRuntime)
+					task.nextPreemptAt = e.env.now.Add(testMinRuntime)
 				}
 			}
 		}),
@@ -324,9 +326,9 @@ func TestBookingNearsWhileVictimsLeave(t *testing.T) {
 func TestReservationHoldsAgainstGreedyNeighbours(t *testing.T) {
 	t.Parallel()
 	checkPromise(t, playReservation, map[string]mutator{
-		"backfilled tasks are not marked": after(func(e *Engine, f Placed) { e.tasks[f.Task].Backfill = Backfill{} }),
+		"backfilled tasks are not marked": after(func(e *Engine, f Placed) { e.env.tasks[f.Task].Backfill = Backfill{} }),
 		"backfilled tasks may stay an hour longer": after(func(e *Engine, f Placed) {
-			e.tasks[f.Task].Backfill.Until += work.Time(time.Hour) * work.Time(min(f.Backfill.For, 1))
+			e.env.tasks[f.Task].Backfill.Until += work.Time(time.Hour) * work.Time(min(f.Backfill.For, 1))
 		}),
 	}, "beyond its reservation")
 }

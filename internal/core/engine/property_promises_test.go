@@ -82,8 +82,8 @@ func (m *harness) take(out Output) []work.Command {
 			if _, again := m.started[b.Task]; !again {
 				m.started[b.Task] = m.now
 			}
-			for i := range m.e.tasks[b.Task].lease.Parts {
-				m.ends[m.e.tasks[b.Task].lease.owner(i)] = m.now.Add(m.runs[b.Task])
+			for i := range m.e.env.tasks[b.Task].lease.Parts {
+				m.ends[m.e.env.tasks[b.Task].lease.owner(i)] = m.now.Add(m.runs[b.Task])
 			}
 		}
 	}
@@ -232,7 +232,7 @@ func playQuota(seed uint64, perHour int, p mutator) error {
 	own["c"] = m.rng.IntN(gpus - mine - own["b"] + 1)
 	m.setUp(work.Pool{MinRuntime: 10 * time.Minute, PreemptPerHour: perHour}, 2, gpus/2, work.Tenant{Name: "a", GuaranteeGPUs: float64(mine)},
 		work.Tenant{Name: "b", GuaranteeGPUs: float64(own["b"])}, work.Tenant{Name: "c", GuaranteeGPUs: float64(own["c"])}, work.Tenant{Name: "d"})
-	for m.e.cluster.FreeGPUs("p") > 0 {
+	for m.e.env.cluster.FreeGPUs("p") > 0 {
 		if m.rng.IntN(3) == 0 { // Tenant d has no guarantee, and also requests fractions.
 			m.submit(work.Spec{Tenant: "d", Priority: work.Priority(m.rng.IntN(3)), Request: pickOf(m.rng, work.Request{Milli: 143}, work.Request{Profile: "3g.40gb"}, work.Request{GPUs: 1})}, never.Sub(m.now))
 			continue
@@ -344,9 +344,9 @@ func gang(seed uint64, leftOut map[int]bool, p mutator) (start work.Time, past m
 	// way until its time limit, though it ends sooner.
 	var inTheWayUntil work.Time
 	m.e.Follow(func(f Fact) {
-		if p, ok := f.(Placed); ok && p.Task != id && m.e.tasks[id] != nil && m.e.tasks[id].IsQueued() {
-			if passed[p.Task] = m.e.tasks[id].Reservation() != nil; !passed[p.Task] {
-				inTheWayUntil = max(inTheWayUntil, m.now.Add(m.e.tasks[p.Task].Spec.MaxRuntime))
+		if p, ok := f.(Placed); ok && p.Task != id && m.e.env.tasks[id] != nil && m.e.env.tasks[id].IsQueued() {
+			if passed[p.Task] = m.e.env.tasks[id].Reservation() != nil; !passed[p.Task] {
+				inTheWayUntil = max(inTheWayUntil, m.now.Add(m.e.env.tasks[p.Task].Spec.MaxRuntime))
 			}
 		}
 	})
@@ -427,7 +427,7 @@ func (m *harness) same() error {
 		return err
 	}
 	for _, t := range m.e.Tasks() {
-		if o := fresh.tasks[t.ID]; t.inQueue && o.item != t.item {
+		if o := fresh.env.tasks[t.ID]; t.inQueue && o.item != t.item {
 			return fmt.Errorf("task %d has turn %d, restored %d", t.ID, t.item.SortKey, o.item.SortKey)
 		}
 	}
@@ -460,8 +460,8 @@ func TestOnlyFactsChangeState(t *testing.T) {
 	m.step(Hold{Task: first + 1, On: false}) // they run and end while the first one waits
 	m.step(Hold{Task: first + 2, On: false})
 	m.pass(m.now.Add(100 * time.Minute)) // one after the other on the GPU that a leaves
-	if m.e.tasks[first].State != work.Queued || m.e.tasks[first+1].State != work.Succeeded {
-		t.Errorf("setup: states = %s, %s; want queued, succeeded", m.e.tasks[first].State, m.e.tasks[first+1].State)
+	if m.e.env.tasks[first].State != work.Queued || m.e.env.tasks[first+1].State != work.Succeeded {
+		t.Errorf("setup: states = %s, %s; want queued, succeeded", m.e.env.tasks[first].State, m.e.env.tasks[first+1].State)
 	}
 	if err := m.same(); err != nil {
 		t.Error(err)

@@ -26,22 +26,22 @@ type referee struct {
 }
 
 func (r *referee) judge(now work.Time, f Fact) {
-	r.now = now
+	r.env.now = now
 	var clause string
 	var err error
 	switch f := f.(type) {
 	case Placed:
-		r.startedWithin[f.Task] = r.pools.withinGuarantee(r.tasks[f.Task])
-		clause, err = r.judgeStart(r.tasks[f.Task], f.Parts)
+		r.startedWithin[f.Task] = r.pools.withinGuarantee(r.env.tasks[f.Task])
+		clause, err = r.judgeStart(r.env.tasks[f.Task], f.Parts)
 	case ReservationSet:
 		if len(f.Parts) > 0 && len(f.ReclaimVictims)+len(f.OtherVictims) == 0 && r.firstSince[f.Task] == 0 {
 			r.firstSince[f.Task] = now
 		}
-		if t := r.tasks[f.Task]; len(f.Parts) == 0 && t == r.first() && !t.Reservation().preempts() {
+		if t := r.env.tasks[f.Task]; len(f.Parts) == 0 && t == r.first() && !t.Reservation().preempts() {
 			clause, err = r.judgeLostTurn(t)
 		}
 	case LeaseClosing:
-		if t := r.tasks[f.Task]; f.NextState == work.Queued && t.State == work.Yielding {
+		if t := r.env.tasks[f.Task]; f.NextState == work.Queued && t.State == work.Yielding {
 			clause, err = r.judgeRestart(t, f.Reason)
 		}
 	}
@@ -68,16 +68,16 @@ func isBatch(t *Task) bool {
 func (r *referee) isEndless(l *Lease, first *Task) bool {
 	t := l.task
 	isOnLoan := t.Backfill.For == first.ID && !t.Backfill.Stays
-	isOld := t.RunTimeBeforePark+r.now.Sub(l.Since) >= 48*time.Hour
-	return !l.Closing && !isOnLoan && !t.IsModelWorker() && (!isBatch(t) || isOld) && r.latestReleaseTime(t) > r.now.Add(7*24*time.Hour)
+	isOld := t.RunTimeBeforePark+r.env.now.Sub(l.Since) >= 48*time.Hour
+	return !l.Closing && !isOnLoan && !t.IsModelWorker() && (!isBatch(t) || isOld) && r.env.latestReleaseTime(t) > r.env.now.Add(7*24*time.Hour)
 }
 
 // fitsWithout reports whether t would fit on the GPUs that it may use, if no GPUs were reserved and some leases left.
 // GPUs that are being freed for a preemptor count too: the first task stays first, and gets them after that task.
 func (r *referee) fitsWithout(t *Task, leaves func(*Lease) bool) bool {
-	defer r.liftReservations(t.pool)()
+	defer r.env.liftReservations(t.pool)()
 	defer r.placer.hideForbidden(t)()
-	trial := r.cluster.Try()
+	trial := r.env.cluster.Try()
 	defer trial.Undo()
 	for _, l := range r.leases.sorted() {
 		for i, p := range l.Parts {
@@ -86,13 +86,13 @@ func (r *referee) fitsWithout(t *Task, leaves func(*Lease) bool) bool {
 			}
 		}
 	}
-	return r.cluster.Find(r.placer.query(t)) != nil
+	return r.env.cluster.Find(r.placer.query(t)) != nil
 }
 
 // isBlocked reports whether a limit or another tenant's guarantee forbids a task, by its size or on the GPUs that are
 // free for it. Waiting for more GPUs would not help, so it is not first.
 func (r *referee) isBlocked(t *Task) bool {
-	defer r.suspendOwnReservation(t)()
+	defer r.env.suspendOwnReservation(t)()
 	_, forbidden := r.placer.choose(t, r.placer.query(t))
 	return forbidden.Code != "" || r.placer.whyBlocked(t).Code != ""
 }
@@ -106,7 +106,7 @@ func (r *referee) first() (first *Task) {
 			r.fitsWithout(t, func(l *Lease) bool { return !r.isEndless(l, t) })
 	}
 	for _, reservation := range p.backfillReservations() {
-		if t := r.tasks[reservation.Task]; canBeFirst(t) {
+		if t := r.env.tasks[reservation.Task]; canBeFirst(t) {
 			return t
 		}
 	}
@@ -120,21 +120,21 @@ func (r *referee) first() (first *Task) {
 
 // canUse reports whether the first task has a use for a GPU that another task is getting.
 func (r *referee) canUse(first *Task, g int) bool {
-	defer r.reinstateReservations(first.pool, r.suspendReservations(first.pool.backfillReservations()))
+	defer r.env.reinstateReservations(first.pool, r.env.suspendReservations(first.pool.backfillReservations()))
 	defer r.placer.hideForbidden(first)()
 	own := first.Reservation()
 	switch {
-	case !r.cluster.Usable(g) || !slices.Contains(r.suitableGPUs(first.pool, first.request()), r.gpuAt(g)):
+	case !r.env.cluster.Usable(g) || !slices.Contains(r.env.suitableGPUs(first.pool, first.request()), r.env.gpuAt(g)):
 		return false
 	case own == nil:
-		return r.cluster.Feasible(first.pool.Name, work.Request{
-			GPUs: first.request().GPUs, Members: first.request().Members, Models: []string{r.gpuAt(g).Model}}, true)
+		return r.env.cluster.Feasible(first.pool.Name, work.Request{
+			GPUs: first.request().GPUs, Members: first.request().Members, Models: []string{r.env.gpuAt(g).Model}}, true)
 	}
 	couldReplace := func(reserved int) bool {
-		isBusy := slices.ContainsFunc(r.leasesOnGPU(reserved), func(l *Lease) bool {
+		isBusy := slices.ContainsFunc(r.env.leasesOnGPU(reserved), func(l *Lease) bool {
 			return !l.Closing && !l.task.IsModelWorker() && (l.task.Backfill.For == 0 || l.task.Backfill.Stays)
 		})
-		return isBusy && r.gpuAt(g).IsUnallocated() && r.gpuAt(reserved).Host == r.gpuAt(g).Host && first.request().GPUs > 0
+		return isBusy && r.env.gpuAt(g).IsUnallocated() && r.env.gpuAt(reserved).Host == r.env.gpuAt(g).Host && first.request().GPUs > 0
 	}
 	return anyGPU(own.Parts, func(reserved int) bool { return reserved == g || couldReplace(reserved) })
 }
@@ -156,16 +156,16 @@ func (r *referee) judgeStart(t *Task, parts []work.Part) (clause string, err err
 		return "an admin's priority", nil
 	case t.Tenant() == first.Tenant() && t.moreUrgentThan(first):
 		return "a more urgent task", nil
-	case r.pools.ranksBefore(t, first) && (own == nil || t.QueuedAt == r.now && !r.isWaiting(own)):
+	case r.pools.ranksBefore(t, first) && (own == nil || t.QueuedAt == r.env.now && !r.isWaiting(own)):
 		return "", nil
 	case own == nil:
-	case !isPrivileged && first.DrainedAttempts == 0 && isBatch(t) && r.now.Sub(r.firstSince[first.ID]) < first.pool.ReserveAfter &&
-		isBatch(first) && r.minMilli(first) > 1000 &&
-		first.pool.shares.UsedPerWeight(r.now, t.Tenant()) <= first.pool.shares.UsedPerWeight(r.now, first.Tenant()):
+	case !isPrivileged && first.DrainedAttempts == 0 && isBatch(t) && r.env.now.Sub(r.firstSince[first.ID]) < first.pool.ReserveAfter &&
+		isBatch(first) && r.env.minMilli(first) > 1000 &&
+		first.pool.shares.UsedPerWeight(r.env.now, t.Tenant()) <= first.pool.shares.UsedPerWeight(r.env.now, first.Tenant()):
 		return "nothing is kept yet", nil
 	case agreed(t):
 		return "consent", nil
-	case r.latestReleaseTime(t) <= r.limitsEnd(own):
+	case r.env.latestReleaseTime(t) <= r.limitsEnd(own):
 		return "a time limit", nil
 	case !isPrivileged && t.Spec.Estimate > 0:
 		return "an estimate", nil
@@ -177,21 +177,21 @@ func (r *referee) judgeStart(t *Task, parts []work.Part) (clause string, err err
 }
 
 func (r *referee) isWaiting(own *Reservation) bool {
-	return anyGPU(own.Parts, func(g int) bool { return r.gpuAt(g).IsUnallocated() })
+	return anyGPU(own.Parts, func(g int) bool { return r.env.gpuAt(g).IsUnallocated() })
 }
 
 // limitsEnd is the last time limit among the tasks that can be in a reservation's way. One without has an hour left.
 func (r *referee) limitsEnd(own *Reservation) (end work.Time) {
-	request := r.tasks[own.Task].request()
+	request := r.env.tasks[own.Task].request()
 	for _, p := range own.Parts {
 		for _, l := range r.leases.onHost[p.Host] {
 			if request.CPUMilli == 0 && !own.overlaps(l.heldParts()) {
 				continue
 			}
-			if limit := r.latestReleaseTime(l.task); limit < never {
+			if limit := r.env.latestReleaseTime(l.task); limit < never {
 				end = max(end, limit)
 			} else {
-				end = max(end, r.now.Add(time.Hour+r.cfg.Grace))
+				end = max(end, r.env.now.Add(time.Hour+r.env.cfg.Grace))
 			}
 		}
 	}
@@ -201,7 +201,7 @@ func (r *referee) limitsEnd(own *Reservation) (end work.Time) {
 func (r *referee) judgeLostTurn(first *Task) (clause string, err error) {
 	arrivesAhead := func(t *Task) bool {
 		hasRight := r.pools.withinGuarantee(t) || t.hasRestrictedPriority() || t.Tenant() == first.Tenant() && t.moreUrgentThan(first)
-		return (t.QueuedAt == r.now || hasRight) && r.pools.ranksBefore(t, first)
+		return (t.QueuedAt == r.env.now || hasRight) && r.pools.ranksBefore(t, first)
 	}
 	if !r.isWaiting(first.Reservation()) && slices.ContainsFunc(r.pools.queuedTasks(first.pool), arrivesAhead) {
 		return "going ahead while no GPU waits", nil
@@ -214,7 +214,7 @@ func (r *referee) judgeRestart(v *Task, why work.Reason) (row string, err error)
 	switch {
 	case why.Code == work.Requeued || why.Code == work.TimeLimitReached || why.Code == work.Retried:
 		return "", nil // Its user or an admin asked for that.
-	case r.onDrainingGPU(v.lease):
+	case r.env.onDrainingGPU(v.lease):
 		return "restart for a drain", nil
 	case why.Code == work.Idle && v.idleAction() == work.IdleYield, why.IsMove() && v.Spec.OnResize == work.ResizeRestart:
 		return "", nil
@@ -222,7 +222,7 @@ func (r *referee) judgeRestart(v *Task, why work.Reason) (row string, err error)
 	case by == nil:
 		for _, b := range r.bookings.All() {
 			wasWarned := v.lease.Since <= b.From.Add(-24*time.Hour) || r.startedWithin[v.ID] || v.lease.ResumedFromEpoch != 0
-			if b.From <= r.now && (agreed(v) || v.Spec.Estimate > 0 || v.IsModelWorker() || wasWarned) {
+			if b.From <= r.env.now && (agreed(v) || v.Spec.Estimate > 0 || v.IsModelWorker() || wasWarned) {
 				return "restart for a booking", nil
 			}
 		}
@@ -234,7 +234,7 @@ func (r *referee) judgeRestart(v *Task, why work.Reason) (row string, err error)
 		return "restart for a wake", nil
 	case by.IsModelWorker() && v.Loan == floorLoan && agreed(v):
 		return "restart for the floor", nil
-	case v.Backfill.For != 0 && (agreed(v) || v.Spec.Estimate > 0 && r.now >= v.Backfill.Until):
+	case v.Backfill.For != 0 && (agreed(v) || v.Spec.Estimate > 0 && r.env.now >= v.Backfill.Until):
 		return "restart for a reservation", nil
 	}
 	return "", fmt.Errorf("task %d is restarted unasked: %s", v.ID, why.Msg)
@@ -252,7 +252,7 @@ func newFullPool(seed uint64, p mutator) fullPool {
 	cfg.MaxGrace, cfg.KeepEnded = testGrace, 1000
 	f := fullPool{neighbourhood: &neighbourhood{harness: newHarness(seed, cfg, p)}, hasPods: seed%4 == 3}
 	f.referee = &referee{Engine: New(cfg), seen: map[string]int{}, startedWithin: map[work.TaskID]bool{}, firstSince: map[work.TaskID]work.Time{}}
-	f.e.Follow(func(fact Fact) { f.referee.judge(f.e.now, fact) })
+	f.e.Follow(func(fact Fact) { f.referee.judge(f.e.env.now, fact) })
 	f.slowStops = f.rng.IntN(2) == 0
 	f.step(SetPools{[]work.Pool{{
 		Name: "p", Mode: work.Dynamic, OnKubernetes: f.hasPods, MinRuntime: testMinRuntime, PreemptLower: seed%7 == 0, RequeueByDefault: seed%11 == 10,
@@ -335,7 +335,7 @@ func (f fullPool) act() {
 	case n == 0:
 		events = []Event{Book{"b", "p", 1, f.now.Add(f.minutes(3000)), time.Hour, "b", false, ""}}
 	case n == 1:
-		g := f.rng.IntN(len(f.e.cluster.GPUs))
+		g := f.rng.IntN(len(f.e.env.cluster.GPUs))
 		f.try(func() { f.step(SetGPUVerdict{GPU: g, Action: gpu.VerdictDrain, By: "an admin"}) })
 		events = []Event{SetGPUVerdict{GPU: g, By: "an admin"}}
 	case n < 6 && f.e.pools.all[0].Floor != nil && f.e.pools.all[0].workerMilli == 0:
@@ -398,13 +398,13 @@ func TestQueueRuleCatchesPlantedBugs(t *testing.T) {
 			e.reserver.reserves = func(t *Task) bool { return e.reserver.mayBeFirst(t) && t.request().GPUs < 2 }
 		})},
 		{"a higher rank takes waiting GPUs", "passes task", onStart(func(e *Engine) {
-			e.pools.goesAhead = func(t *Task, r *Reservation) bool { return t.inQueue && e.pools.ranksBefore(t, e.tasks[r.Task]) }
+			e.pools.goesAhead = func(t *Task, r *Reservation) bool { return t.inQueue && e.pools.ranksBefore(t, e.env.tasks[r.Task]) }
 		})},
 		{"a task without a limit counts as having a day left", "passes task", onStart(func(e *Engine) {
 			e.backfill.endByLimit = func(l *Lease) work.Time { return e.backfill.limitOrAnHour(l).Add(24 * time.Hour) }
 		})},
 		{"a task that backfilled by its limit or its earlier runs is preempted", "restarted unasked", after(func(e *Engine, f Placed) {
-			e.tasks[f.Task].Backfill = Backfill{For: f.Backfill.For}
+			e.env.tasks[f.Task].Backfill = Backfill{For: f.Backfill.For}
 		})},
 		{"silence is consent to borrow a parked task's GPU", "restarted unasked", onStart(func(e *Engine) {
 			e.pools.all[0].RequeueByDefault = true

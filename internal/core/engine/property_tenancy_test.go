@@ -61,7 +61,7 @@ func (n *tenancy) play() error {
 		n.try(n.behave)
 		n.pass(n.now.Add(time.Duration(n.rng.IntN(180)) * time.Second))
 		n.checkWaits()
-		n.checkReason(n.e.tasks[n.e.LastTask()-work.TaskID(n.rng.IntN(8))])
+		n.checkReason(n.e.env.tasks[n.e.LastTask()-work.TaskID(n.rng.IntN(8))])
 		if n.err != nil {
 			break
 		}
@@ -84,7 +84,7 @@ func (n *tenancy) behave() {
 		s.Request.CPUMilli, s.Request.MemMiB = size*pickOf[int64](r, 0, 4000, 8000), size*pickOf[int64](r, 0, 0, 64<<10)
 		s.NoPreempt = r.IntN(4) == 0
 		if id := n.submit(s, n.minutes(60)); id != 0 {
-			n.mine = append(n.mine, n.e.tasks[id])
+			n.mine = append(n.mine, n.e.env.tasks[id])
 		}
 	case what < 6 && len(n.mine) > 0:
 		id := pickOf(r, n.mine...).ID
@@ -92,7 +92,7 @@ func (n *tenancy) behave() {
 	case what == 6 && (n.newcomer == nil || n.newcomer.State.Terminal()):
 		name := fmt.Sprint("new", n.e.LastTask())
 		n.step(SetTenant{work.Tenant{Name: name}})
-		n.newcomer = n.e.tasks[n.submit(work.Spec{Tenant: name, Priority: work.Low, Request: work.Request{GPUs: 1}}, n.minutes(5))]
+		n.newcomer = n.e.env.tasks[n.submit(work.Spec{Tenant: name, Priority: work.Low, Request: work.Request{GPUs: 1}}, n.minutes(5))]
 	}
 }
 
@@ -125,7 +125,7 @@ func (n *tenancy) checkWaits() {
 }
 
 func (n *tenancy) observe(fact Fact) {
-	t := n.e.tasks[TaskOf(fact)]
+	t := n.e.env.tasks[TaskOf(fact)]
 	switch f := fact.(type) {
 	case ReservationSet:
 		n.promised[t.ID] = len(f.Parts) > 0
@@ -195,7 +195,7 @@ func (n *tenancy) checkTurn(t *Task, f Placed) {
 	used, _, _ := t.pool.shares.FairShare(n.now, t.Spec.Tenant)
 	setAside := anyGPU(f.Parts, func(g int) bool {
 		// The newcomer has not agreed to be requeued, so it may not borrow a parked task's GPU.
-		return n.e.cluster.GPUs[g].Reserved || slices.Contains(n.e.placer.bookedGPUs(waits), g) ||
+		return n.e.env.cluster.GPUs[g].Reserved || slices.Contains(n.e.placer.bookedGPUs(waits), g) ||
 			!n.pool.RequeueByDefault && slices.Contains(n.e.placer.forbiddenLentGPUs(waits), g)
 	}) ||
 		slices.ContainsFunc(t.pool.Reservations, func(r *Reservation) bool { return !r.inForce })
@@ -233,7 +233,7 @@ func (n *tenancy) checkReason(t *Task) {
 	case work.WaitWake:
 		holds = !strings.Contains(why.Msg, "being preempted") || slices.ContainsFunc(n.e.Leases(), (*Lease).vacating)
 	case work.WaitGPUs:
-		holds = n.e.cluster.Find(n.e.placer.query(t)) == nil || strings.Contains(why.Msg, "lent") && !t.mayBorrowParked() && t.pool.parked > 0
+		holds = n.e.env.cluster.Find(n.e.placer.query(t)) == nil || strings.Contains(why.Msg, "lent") && !t.mayBorrowParked() && t.pool.parked > 0
 	}
 	n.expect("true reason", holds, t)
 }

@@ -582,7 +582,7 @@ func hostInfo(t *testing.T, line string) gpu.HostInfo {
 // cutAs returns the model with the static MIG layout that its name describes.
 func cutAs(e *Engine, name string) (gpu.Model, bool) {
 	key, layout, cut := strings.Cut(name, "-MIG-")
-	_, of := e.cluster.Model(key)
+	_, of := e.env.cluster.Model(key)
 	if !cut || of == nil {
 		return gpu.Model{}, false
 	}

@@ -9,7 +9,7 @@ func (e *Engine) Allowed(t *Task) Allowed {
 		_, err := e.admission.planRerun(t, false /* wholeArray */)
 		return Allowed{Rerun: err == nil}
 	}
-	allowed := Allowed{Park: e.parkable(t)}
+	allowed := Allowed{Park: e.env.parkable(t)}
 	if t.IsRunning() && t.hasOpenLease() && !t.Spec.IsExternalLease() {
 		allowed.Requeue = true
 		slice, single := t.onlySlice()

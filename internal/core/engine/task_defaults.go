@@ -23,7 +23,7 @@ func (ev SubmitWithDefaults) apply(e *Engine) {
 	} else {
 		ad.addDefaults(s, ev.StatesTimeLimit)
 	}
-	e.out.Err = ad.submit(s, nil)
+	e.step.out.Err = ad.submit(s, nil)
 }
 
 // addDefaults completes a spec. It leaves one that cannot run as it is, for submit to say why.

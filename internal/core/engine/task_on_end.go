@@ -20,7 +20,7 @@ type WebhookDone WebhookFinished
 
 func (ev WebhookDone) apply(e *Engine) {
 	if e.taskStore.webhooks[ev.Task] {
-		e.emit(WebhookFinished(ev))
+		e.step.emit(WebhookFinished(ev))
 	}
 }
 

@@ -46,7 +46,7 @@ func (o OwnSettings) applyTo(s *work.Spec) *work.Spec {
 	return s
 }
 
-func (ev Rerun) apply(e *Engine) { e.out.Err = e.admission.rerun(ev) }
+func (ev Rerun) apply(e *Engine) { e.step.out.Err = e.admission.rerun(ev) }
 
 func (ad *admission) rerun(ev Rerun) error {
 	size := 1

@@ -396,7 +396,7 @@ func (e *Engine) Expiring() (out []Expiry) {
 		first := Expiry{Pool: key.pool.Name, Priority: subQueue.Priority, At: never}
 		for _, x := range subQueue.Items() {
 			// Compare the times first, because QueueExpiresAt may have to walk all sub-queues.
-			if t := e.tasks[x.ID]; e.now.Add(t.Spec.TTL-t.ttlUsed(e.now)) < first.At && t.QueueExpiresAt() != 0 {
+			if t := e.env.tasks[x.ID]; e.env.now.Add(t.Spec.TTL-t.ttlUsed(e.env.now)) < first.At && t.QueueExpiresAt() != 0 {
 				first.TTL = t.Spec.TTL
 				first.At = t.QueueExpiresAt()
 			}

@@ -21,9 +21,9 @@ type ttlOracle struct {
 // see is called after each fact. Only the last call at each instant decides who is blocked from then on.
 func (o *ttlOracle) see(Fact) {
 	for _, id := range o.blocked {
-		o.waited[id] += o.e.now.Sub(o.at)
+		o.waited[id] += o.e.env.now.Sub(o.at)
 	}
-	o.at, o.blocked = o.e.now, o.blocked[:0]
+	o.at, o.blocked = o.e.env.now, o.blocked[:0]
 	holders, free := map[string]bool{}, false
 	for _, g := range o.e.GPUs() {
 		free = free || len(g.Allocations) == 0
