@@ -26,6 +26,7 @@ var rules = []struct {
 	{"init", checkInit},
 	{"size", checkSize},
 	{"owners", checkOwners},
+	{"engine-state", checkEngineState},
 	{"schedule-owners", checkScheduleOwners},
 	{"state", checkStateAccess},
 	{"phase", checkPhaseWriters},

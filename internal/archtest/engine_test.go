@@ -2,9 +2,11 @@ package archtest
 
 import (
 	"bytes"
+	"io/fs"
 	"os"
-	"path/filepath"
+	"path"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 )
@@ -19,27 +21,30 @@ func TestOnlyQuotaReadsQuotas(t *testing.T) {
 	}
 }
 
-// TestSchedulingCodeKnowsNoBaseline keeps the benchmarks' rules in engine_benchmark_baselines.go, which New installs.
+// TestSchedulingCodeKnowsNoBaseline keeps the benchmarks' rules in baselines.go, which New installs.
 func TestSchedulingCodeKnowsNoBaseline(t *testing.T) {
 	for name, source := range engineSources(t) {
-		if name != "engine_benchmark_baselines.go" && name != "engine.go" && bytes.Contains(source, []byte(".Rules")) {
-			t.Errorf("%s reads Config.Rules: replace a part of the engine in engine_benchmark_baselines.go instead", name)
+		if !slices.Contains([]string{"baselines.go", "engine.go", "aliases.go"}, name) && bytes.Contains(source, []byte(".Rules")) {
+			t.Errorf("%s reads Config.Rules: replace a part of the engine in baselines.go instead", name)
 		}
 	}
 }
 
-// engineSources returns the engine's files without tests, by name.
+// engineSources returns the files of the engine and of its enginePackages, without tests, by their paths in the engine.
 func engineSources(t *testing.T) map[string][]byte {
 	t.Helper()
-	files, err := filepath.Glob("../core/engine/*.go")
-	if err != nil || len(files) == 0 {
-		t.Fatalf("the engine's files were not found: %v", err)
-	}
+	root := os.DirFS("../core/engine")
 	sources := map[string][]byte{}
-	for _, file := range files {
-		if !strings.HasSuffix(file, "_test.go") {
-			if sources[filepath.Base(file)], err = os.ReadFile(file); err != nil {
-				t.Fatal(err)
+	for _, dir := range append([]string{"."}, enginePackages...) {
+		files, err := fs.Glob(root, path.Join(dir, "*.go"))
+		if err != nil || len(files) == 0 {
+			t.Fatalf("the engine's files in %s were not found: %v", dir, err)
+		}
+		for _, file := range files {
+			if !strings.HasSuffix(file, "_test.go") {
+				if sources[file], err = fs.ReadFile(root, file); err != nil {
+					t.Fatal(err)
+				}
 			}
 		}
 	}

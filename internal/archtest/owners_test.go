@@ -9,30 +9,39 @@ import (
 	"strings"
 )
 
+// enginePackages are the directories of core/engine that share its state.
+var enginePackages = []string{"state", "place", "lease", "preempt", "explain", "idle", "cycle", "book", "control"}
+
+const statePackage = "core/engine/state"
+
+func isEnginePackage(pkg string) bool {
+	return path.Dir(pkg) == "core/engine" && slices.Contains(enginePackages, path.Base(pkg))
+}
+
 // sharedState are the engine's types that several components can reach.
-var sharedState = []string{"Task", "pool", "taskStore", "leaseStore", "poolStore", "passTriggers"}
+var sharedState = []string{"Task", "Pool", "TaskStore", "LeaseStore", "PoolStore", "PassTriggers"}
 
 // checkOwners requires that each field of the engine's shared state is assigned by the methods of
-// one type (ADR 22). The compiler cannot, as they are in one package.
+// one type (ADR 22). The compiler cannot, as the fields are exported for others to read.
 func checkOwners(t *tree) (found []violation) {
-	i := slices.IndexFunc(t.pkgs, func(p *pkg) bool { return p.path == "core/engine" })
+	i := slices.IndexFunc(t.pkgs, func(p *pkg) bool { return p.path == statePackage })
 	if i < 0 {
 		return nil
 	}
-	engine := t.check(t.pkgs[i])
 	writers := map[*types.Var]map[string]bool{}
 	for _, name := range sharedState {
-		if o := engine.pkg.Scope().Lookup(name); o != nil {
+		if o := t.check(t.pkgs[i]).pkg.Scope().Lookup(name); o != nil {
 			addFields(writers, o.Type())
 		}
 	}
-	for _, f := range t.pkgs[i].product() {
-		for _, decl := range f.syntax.Decls {
-			if fn, ok := decl.(*ast.FuncDecl); ok {
-				for _, field := range assignedFields(engine.info, fn) {
-					if by := writers[field]; by != nil {
-						by[receiverName(fn)] = true
-					}
+	for _, p := range t.pkgs {
+		if p.path != "core/engine" && !isEnginePackage(p.path) {
+			continue
+		}
+		for fn := range p.functions() {
+			for _, field := range assignedFields(t.check(p).info, fn) {
+				if by := writers[field]; by != nil {
+					by[path.Base(p.path)+"."+receiverName(fn)] = true
 				}
 			}
 		}
@@ -103,7 +112,11 @@ func assignedFields(info *types.Info, fn *ast.FuncDecl) (fields []*types.Var) {
 		case *ast.IndexExpr:
 			target(x.X)
 		case *ast.SelectorExpr:
-			_, byValue := info.TypeOf(x.X).Underlying().(*types.Struct)
+			owner := info.TypeOf(x.X)
+			if owner == nil { // It comes from a third party's package, which is not checked.
+				return
+			}
+			_, byValue := owner.Underlying().(*types.Struct)
 			if _, isCopy := x.X.(*ast.Ident); byValue && isCopy {
 				return
 			}

@@ -9,6 +9,7 @@ import (
 	"go/types"
 	"io"
 	"io/fs"
+	"iter"
 	"os"
 	"os/exec"
 	"path"
@@ -213,4 +214,17 @@ func importPath(spec *ast.ImportSpec) string {
 func modulePackage(importPath string) (name string, ours bool) {
 	rest, ours := strings.CutPrefix(importPath, modulePath+"/")
 	return strings.TrimPrefix(rest, "internal/"), ours
+}
+
+// functions yields the functions and methods of a package's product files.
+func (p *pkg) functions() iter.Seq[*ast.FuncDecl] {
+	return func(yield func(*ast.FuncDecl) bool) {
+		for _, f := range p.product() {
+			for _, decl := range f.syntax.Decls {
+				if fn, ok := decl.(*ast.FuncDecl); ok && !yield(fn) {
+					return
+				}
+			}
+		}
+	}
 }

@@ -92,7 +92,7 @@ func (s *Server) configureTenants(ctx context.Context, l *loop.Loop) error {
 	}
 	before := l.Auth().Tenants
 	s.groups.applying.Lock()
-	err := s.administer(ctx, l, s.tenantsOfFile())
+	err := s.administer(ctx, l, engine.ConfigureTenants(s.tenantsOfFile()))
 	s.groups.applying.Unlock()
 	if err != nil {
 		return err
@@ -108,9 +108,9 @@ func (s *Server) configureTenants(ctx context.Context, l *loop.Loop) error {
 	return nil
 }
 
-func (s *Server) tenantsOfFile() engine.ConfigureTenants {
+func (s *Server) tenantsOfFile() engine.TenantFile {
 	c := s.latestConfig()
-	return engine.ConfigureTenants{
+	return engine.TenantFile{
 		Tenants:       c.WorkTenants(),
 		UserLimitGPUs: s.opts.Config.Auth.Users.LimitGPUs,
 		Refused:       slices.Sorted(maps.Keys(c.Refused.In("tenants"))),

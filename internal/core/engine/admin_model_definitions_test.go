@@ -11,7 +11,7 @@ func TestServed(t *testing.T) {
 	e := New(Config{})
 	var facts []Fact
 	do := func(ev Event) error {
-		out := e.Step(e.env.now+1, ev)
+		out := e.Step(e.env.Now+1, ev)
 		facts = append(facts, out.Facts...)
 		return out.Err
 	}
@@ -34,7 +34,7 @@ func TestServed(t *testing.T) {
 	}
 	replayed := New(Config{})
 	for _, f := range facts {
-		if err := replayed.Replay(e.env.now, f); err != nil {
+		if err := replayed.Replay(e.env.Now, f); err != nil {
 			t.Fatal(err)
 		}
 	}

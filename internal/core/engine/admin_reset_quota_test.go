@@ -3,6 +3,7 @@ package engine
 import (
 	"testing"
 
+	"github.com/gpupool/gpupool/internal/core/engine/control"
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
@@ -16,13 +17,13 @@ func TestResetQuotaFollowsLaterDefaults(t *testing.T) {
 	}
 	l.step(SetDefaults{Defaults: work.Tenant{LimitGPUs: 2}})
 	for name, want := range wantLimits {
-		if got := l.e.admin.quota.Tenant(name); got.LimitGPUs != want || got.GuaranteeGPUs != 0 || got.Weight != 0 {
+		if got := l.e.admin.Quota.Tenant(name); got.LimitGPUs != want || got.GuaranteeGPUs != 0 || got.Weight != 0 {
 			t.Errorf("got %+v, want only a limit of %g", got, want)
 		}
 	}
 	l.step(ConfigureTenants{Tenants: []work.Tenant{{Name: "filed", LimitGPUs: 1}}})
 	for _, name := range []string{"filed", "unknown", work.TenantDefaultsName} {
-		if l.e.admin.resetQuota(ResetQuota{Tenant: name}) == nil {
+		if l.e.admin.ResetQuota(control.ResetQuota{Tenant: name}) == nil {
 			t.Errorf("the quota of %s was reset", name)
 		}
 	}

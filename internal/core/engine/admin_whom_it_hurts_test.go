@@ -22,7 +22,7 @@ type observed struct {
 
 func (ev observed) apply(e *Engine) {
 	ev.Event.apply(e)
-	*ev.warnings = e.step.out.Warnings
+	*ev.warnings = e.step.Out.Warnings
 }
 
 // Ann runs tasks 1 to 7 on eight GPUs. Bob's task 8 is queued for all eight, and his task 9 cannot be preempted.

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/gpupool/gpupool/internal/core/engine/state"
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
@@ -40,11 +41,11 @@ func TestOpenBookedGPUsAreTakenLast(t *testing.T) {
 		t.Fatalf("the booking is %+v, want GPUs %v open", b, booked)
 	}
 	isOnBooked := func(task *Task) bool {
-		return anyGPU(task.lease.heldParts(), func(g int) bool { return slices.Contains(booked, g) })
+		return state.AnyGPU(task.CurrentLease.HeldParts(), func(g int) bool { return slices.Contains(booked, g) })
 	}
 	for range 8 {
 		if job := l.start("bob", 1, 0); !job.IsRunning() || isOnBooked(job) {
-			t.Fatalf("job %d is %s, on %v, while unbooked GPUs are free", job.ID, job.State, job.lease)
+			t.Fatalf("job %d is %s, on %v, while unbooked GPUs are free", job.ID, job.State, job.CurrentLease)
 		}
 	}
 	if job := l.start("bob", 1, 0); !job.IsRunning() || !isOnBooked(job) {
@@ -89,14 +90,14 @@ func TestAdviceKeepsABookingsGPUs(t *testing.T) {
 // A job on a reserved GPU is never restarted for the first task, which could then wait for days.
 func TestBookedGPUIsTakenBeforeAReservedOne(t *testing.T) {
 	l, _, _ := newOpenBookingLab(t)
-	p := l.e.pools.all[0].Pool
+	p := l.e.pools.All[0].Pool
 	p.ReserveAfter = 6 * time.Hour
 	l.step(SetPools{[]work.Pool{p}})
 	l.start("ann", 4, 48*time.Hour)
 	l.start("ann", 1, 40*time.Hour)
 	first := l.start("ann", 4, 0)
 	job := l.start("bob", 1, 0)
-	if !first.IsQueued() || !job.IsRunning() || first.Reservation().overlaps(job.lease.heldParts()) {
-		t.Errorf("the job is %s on %v, and the first task has %+v", job.State, job.lease, first.Reservation())
+	if !first.IsQueued() || !job.IsRunning() || first.Reservation().Overlaps(job.CurrentLease.HeldParts()) {
+		t.Errorf("the job is %s on %v, and the first task has %+v", job.State, job.CurrentLease, first.Reservation())
 	}
 }

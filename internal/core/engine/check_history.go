@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/gpupool/gpupool/internal/core/engine/preempt"
+	"github.com/gpupool/gpupool/internal/core/engine/state"
 	"github.com/gpupool/gpupool/internal/core/engine/timer"
 	"github.com/gpupool/gpupool/internal/core/gpu"
 	"github.com/gpupool/gpupool/internal/core/recall"
@@ -43,10 +45,10 @@ func NewHistoryChecker(cfg Config) *HistoryChecker {
 // Add checks the facts of one Step of e, and replays them on the replica.
 func (h *HistoryChecker) Add(e *Engine, facts []Fact) error {
 	for _, f := range facts {
-		if err := h.checkFact(e.env.now, f); err != nil {
+		if err := h.checkFact(e.env.Now, f); err != nil {
 			return fmt.Errorf("%s %+v: %w", f.Kind(), f, err)
 		}
-		b, err := Encode(e.env.now, f)
+		b, err := Encode(e.env.Now, f)
 		if err != nil {
 			return err
 		}
@@ -58,7 +60,7 @@ func (h *HistoryChecker) Add(e *Engine, facts []Fact) error {
 			return err
 		}
 	}
-	h.replica.env.now = e.env.now
+	h.replica.env.Now = e.env.Now
 	return nil
 }
 
@@ -73,18 +75,18 @@ func (h *HistoryChecker) checkFact(now work.Time, f Fact) error {
 			return fmt.Errorf("task %d was accepted twice", f.Task)
 		}
 		h.states[f.Task] = work.Queued
-		if t := h.replica.env.tasks[f.OnEndOf]; f.OnEndOf != 0 && (t == nil || !t.OnEndPending()) {
+		if t := h.replica.env.Tasks[f.OnEndOf]; f.OnEndOf != 0 && (t == nil || !t.OnEndPending()) {
 			return fmt.Errorf("the on-end command of task %d is submitted twice, or before its end", f.OnEndOf)
 		}
 	case Placed:
-		if h.replica.env.tasks[f.Task] == nil {
+		if h.replica.env.Tasks[f.Task] == nil {
 			return fmt.Errorf("placed task %d is not known", f.Task)
 		}
 		if f.Epoch <= h.epochs[f.Task] {
 			return fmt.Errorf("epoch %d was used before", f.Epoch)
 		}
 		h.epochs[f.Task] = f.Epoch
-		if begin := h.replica.env.tasks[f.Task].Spec.Begin; now < begin {
+		if begin := h.replica.env.Tasks[f.Task].Spec.Begin; now < begin {
 			return fmt.Errorf("task %d is placed %s before its start time", f.Task, begin.Sub(now))
 		}
 		return cmp.Or(h.checkEligible(f), h.checkHealthyGPUs(f), h.checkReservedForPreemptor(f),
@@ -96,7 +98,7 @@ func (h *HistoryChecker) checkFact(now work.Time, f Fact) error {
 	case Faulted:
 		return h.checkFaultIsNew(f)
 	case ReservationSet:
-		h.replica.env.now = max(h.replica.env.now, now)
+		h.replica.env.Now = max(h.replica.env.Now, now)
 		return cmp.Or(h.checkPreemptor(f), h.checkVictims(f))
 	case LeaseClosing, Suspended:
 		return h.checkPreemptorStillWaits(f)
@@ -111,7 +113,7 @@ func (h *HistoryChecker) checkFact(now work.Time, f Fact) error {
 			return fmt.Errorf("task %d may not go from %q to %q", f.Task, was, f.State)
 		}
 		h.states[f.Task] = f.State
-		if c := f.Reason.Code; f.State == work.Failed && isAllocFailure(c) {
+		if c := f.Reason.Code; f.State == work.Failed && state.IsAllocFailure(c) {
 			return fmt.Errorf("task %d has failed for its site's fault: %s", f.Task, c)
 		}
 		return h.checkExpiry(f)
@@ -120,7 +122,7 @@ func (h *HistoryChecker) checkFact(now work.Time, f Fact) error {
 			if !h.states[id].Terminal() {
 				return fmt.Errorf("task %d was forgotten while it was %s", id, h.states[id])
 			}
-			if t := h.replica.env.tasks[id]; t != nil && (t.OnEndPending() || t.WebhookPending()) {
+			if t := h.replica.env.Tasks[id]; t != nil && (t.OnEndPending() || t.WebhookPending()) {
 				return fmt.Errorf("task %d was forgotten before its on-end command or its webhook", id)
 			}
 		}
@@ -132,7 +134,7 @@ func (h *HistoryChecker) checkFact(now work.Time, f Fact) error {
 // the limits itself, so that it does not share a mistake with package quota.
 func (h *HistoryChecker) checkQuotaLimit(f Placed) error {
 	e := h.replica
-	tenant := e.quota.Tenant(e.env.tasks[f.Task].Tenant())
+	tenant := e.quota.Tenant(e.env.Tasks[f.Task].Tenant())
 	if tenant == nil {
 		return nil
 	}
@@ -152,7 +154,7 @@ func (h *HistoryChecker) checkQuotaLimit(f Placed) error {
 	for name, limit := range tenant.LimitModels { // map order is irrelevant: any violation may be reported
 		// Sum the new allocations that are on this GPU model.
 		added := work.TotalMilli(slices.DeleteFunc(slices.Clone(f.Parts), func(p work.Part) bool {
-			return len(p.Slices) == 0 || !work.IsKind(name, e.env.gpuAt(p.Slices[0].GPU).Model)
+			return len(p.Slices) == 0 || !work.IsKind(name, e.env.GPUAt(p.Slices[0].GPU).Model)
 		}))
 		if held := e.quota.HeldOfModel(tenant.Name, name) + added; added > 0 && float64(held) > limit*1000 {
 			return fmt.Errorf("tenant %s now holds %d thousandths of %s, its limit is %g GPUs", tenant.Name, held, name, limit)
@@ -164,7 +166,7 @@ func (h *HistoryChecker) checkQuotaLimit(f Placed) error {
 // checkGuaranteesReclaimable verifies that a non-preemptible task leaves the other tenants' guaranteed quotas
 // reclaimable.
 func (h *HistoryChecker) checkGuaranteesReclaimable(f Placed) error {
-	if reason := h.replica.guarantees.whyForbidden(h.replica.env.tasks[f.Task], f.Parts); reason.Code != "" && f.ResumedFromEpoch == 0 {
+	if reason := h.replica.guarantees.WhyForbidden(h.replica.env.Tasks[f.Task], f.Parts); reason.Code != "" && f.ResumedFromEpoch == 0 {
 		return fmt.Errorf("task %d is placed on guaranteed GPUs: %s", f.Task, reason.Msg)
 	}
 	return nil
@@ -173,8 +175,8 @@ func (h *HistoryChecker) checkGuaranteesReclaimable(f Placed) error {
 // checkEligible verifies that a placed task is not held, deferred or waiting for dependencies, and that its tenant is
 // below its limit of running tasks.
 func (h *HistoryChecker) checkEligible(f Placed) error {
-	t := h.replica.env.tasks[f.Task]
-	if t.gated() {
+	t := h.replica.env.Tasks[f.Task]
+	if t.Gated() {
 		return fmt.Errorf("task %d is placed while it is held, or before its dependencies have ended", t.ID)
 	}
 	if tenant := h.replica.quota.Tenant(t.Tenant()); tenant != nil &&
@@ -187,9 +189,9 @@ func (h *HistoryChecker) checkEligible(f Placed) error {
 }
 
 func (h *HistoryChecker) checkHealthyGPUs(f Placed) error {
-	for _, n := range gpusOf(f.Parts) {
-		besideOthers := h.replica.env.tasks[f.Task].Spec.Request.BesideMiB > 0 && h.replica.ForeignMiB(n) > 0
-		if g := h.replica.env.gpuAt(n); g.Health != gpu.HealthOK && !besideOthers {
+	for _, n := range state.GPUsOf(f.Parts) {
+		besideOthers := h.replica.env.Tasks[f.Task].Spec.Request.BesideMiB > 0 && h.replica.ForeignMiB(n) > 0
+		if g := h.replica.env.GPUAt(n); g.Health != gpu.HealthOK && !besideOthers {
 			return fmt.Errorf("task %d is placed on GPU %d, which is %s", f.Task, n, g.Health)
 		}
 	}
@@ -198,10 +200,10 @@ func (h *HistoryChecker) checkHealthyGPUs(f Placed) error {
 
 // checkReservedForPreemptor verifies that capacity freed by preemption goes only to the preemptor.
 func (h *HistoryChecker) checkReservedForPreemptor(f Placed) error {
-	for _, p := range h.replica.pools.all {
+	for _, p := range h.replica.pools.All {
 		for _, r := range p.Reservations {
-			for _, g := range gpusOf(r.Parts) {
-				if r.preempts() && r.Task != f.Task && slices.Contains(gpusOf(f.Parts), g) {
+			for _, g := range state.GPUsOf(r.Parts) {
+				if r.Preempts() && r.Task != f.Task && slices.Contains(state.GPUsOf(f.Parts), g) {
 					return fmt.Errorf("task %d takes GPU %d, which was preempted for task %d", f.Task, g, r.Task)
 				}
 			}
@@ -211,9 +213,9 @@ func (h *HistoryChecker) checkReservedForPreemptor(f Placed) error {
 }
 
 func (h *HistoryChecker) checkGrowsOnHealthyGPU(f Resizing) error {
-	_, p := h.replica.env.mustPart(f.Owner)
+	_, p := h.replica.env.MustPart(f.Owner)
 	for _, s := range p.Slices {
-		if g := h.replica.env.gpuAt(s.GPU); g.Health.OutOfService() && milli(f.Slices) > p.Milli() {
+		if g := h.replica.env.GPUAt(s.GPU); g.Health.OutOfService() && state.Milli(f.Slices) > p.Milli() {
 			return fmt.Errorf("task %d gets more of GPU %d, which is %s", f.Owner.Task, g.Number, g.Health)
 		}
 	}
@@ -224,7 +226,7 @@ func (h *HistoryChecker) checkFaultIsNew(f Faulted) error {
 	if last := h.replica.inventory.Faults(f.GPU).Last.At; f.At <= last {
 		return fmt.Errorf("a fault of GPU %d at %d is counted after one at %d", f.GPU, f.At, last)
 	}
-	if t := h.replica.env.tasks[f.Owner.Task]; f.Owner != (work.Owner{}) && t == nil {
+	if t := h.replica.env.Tasks[f.Owner.Task]; f.Owner != (work.Owner{}) && t == nil {
 		return fmt.Errorf("a fault of GPU %d is one of task %d, which is not known", f.GPU, f.Owner.Task)
 	}
 	return nil
@@ -232,7 +234,7 @@ func (h *HistoryChecker) checkFaultIsNew(f Faulted) error {
 
 // checkExpiry verifies that a task that has run never expires.
 func (h *HistoryChecker) checkExpiry(f StateChanged) error {
-	if t := h.replica.env.tasks[f.Task]; f.State == work.Expired && t != nil && t.StartedAt != 0 {
+	if t := h.replica.env.Tasks[f.Task]; f.State == work.Expired && t != nil && t.StartedAt != 0 {
 		return fmt.Errorf("task %d has run and is expired", t.ID)
 	}
 	return nil
@@ -241,14 +243,14 @@ func (h *HistoryChecker) checkExpiry(f StateChanged) error {
 // checkPreemptor verifies that a task does not preempt again while its earlier victims are stopping, and that it
 // reclaims quota only within its tenant's guarantee.
 func (h *HistoryChecker) checkPreemptor(f ReservationSet) error {
-	e, t := h.replica, h.replica.env.tasks[f.Task]
+	e, t := h.replica, h.replica.env.Tasks[f.Task]
 	if len(f.ReclaimVictims)+len(f.OtherVictims) == 0 {
 		return nil
 	}
-	if r := t.Reservation(); r != nil && r.preempts() {
+	if r := t.Reservation(); r != nil && r.Preempts() {
 		return fmt.Errorf("task %d preempts %v %v while its earlier victims are leaving", t.ID, f.ReclaimVictims, f.OtherVictims)
 	}
-	if e.pools.quotaVictims(f) > 0 && !e.preemption.mayClaimQuota(t) && !e.pools.regainsFloor(t) {
+	if e.pools.QuotaVictims(f) > 0 && !e.preemption.MayClaimQuota(t) && !e.pools.RegainsFloor(t) {
 		return fmt.Errorf("task %d preempts by quota, but its tenant already has its guaranteed quota", t.ID)
 	}
 	return nil
@@ -260,31 +262,31 @@ func (h *HistoryChecker) checkVictims(f ReservationSet) error {
 		return nil
 	}
 	e := h.replica
-	preemptingTask := e.env.tasks[f.Task]
-	p := preemptingTask.pool
-	if !preemptingTask.mayPreemptMore(e.pools.quotaVictims(f), e.env.now) {
+	preemptingTask := e.env.Tasks[f.Task]
+	p := preemptingTask.Pool
+	if !preemptingTask.MayPreemptMore(e.pools.QuotaVictims(f), e.env.Now) {
 		return fmt.Errorf("%d tasks are preempted after %d within the hour, and the limit is %d",
-			len(f.ReclaimVictims), countLastHour(p.Preemptions, e.env.now), p.PreemptPerHour)
+			len(f.ReclaimVictims), state.CountLastHour(p.Preemptions, e.env.Now), p.PreemptPerHour)
 	}
 	var victims []recall.Victim
 	for _, id := range f.ReclaimVictims {
-		t := e.env.tasks[id]
+		t := e.env.Tasks[id]
 		switch {
-		case t == nil || t.lease == nil ||
-			(!t.IsRunning() && !t.lease.stillStarting() && !t.hasFinishedParking()):
+		case t == nil || t.CurrentLease == nil ||
+			(!t.IsRunning() && !t.CurrentLease.StillStarting() && !t.HasFinishedParking()):
 			return fmt.Errorf("task %d is preempted, but is not running", id)
-		case t.IsRunning() && !t.IsModelWorker() && e.env.now < min(t.StartedAt, preemptingTask.QueuedAt).Add(p.MinRuntime):
+		case t.IsRunning() && !t.IsModelWorker() && e.env.Now < min(t.StartedAt, preemptingTask.QueuedAt).Add(p.MinRuntime):
 			// The victim is protected until it has run, or the preemptor has waited, for MinRuntime.
-			return fmt.Errorf("task %d is preempted after %s, within the minimum run time of %s", id, e.env.now.Sub(t.StartedAt), p.MinRuntime)
-		case !e.env.borrows(t.lease): // Quota does not protect a task on another pool's hosts.
-			victims = append(victims, recall.Victim{Candidate: recall.Candidate{Tenant: t.Tenant(), Parts: t.lease.heldParts()}})
+			return fmt.Errorf("task %d is preempted after %s, within the minimum run time of %s", id, e.env.Now.Sub(t.StartedAt), p.MinRuntime)
+		case !e.env.Borrows(t.CurrentLease): // Quota does not protect a task on another pool's hosts.
+			victims = append(victims, recall.Victim{Candidate: recall.Candidate{Tenant: t.Tenant(), Parts: t.CurrentLease.HeldParts()}})
 		}
 	}
 	// Judge the quotas as they will be once the changes in progress have completed, under the relaxed rules of a
 	// last-resort search.
-	undo := e.preemption.assumePendingChanges()
+	undo := e.preemption.AssumePendingChanges()
 	defer undo()
-	if x := (preemptor{preemption: e.preemption, task: preemptingTask, lastResort: true}); !x.quotasAllow(victims) {
+	if x := (preempt.Preemptor{Policy: e.preemption, Task: preemptingTask, LastResort: true}); !x.QuotasAllow(victims) {
 		return fmt.Errorf("a tenant loses tasks %v, and is guaranteed what they hold", f.ReclaimVictims)
 	}
 	return nil
@@ -293,20 +295,20 @@ func (h *HistoryChecker) checkVictims(f ReservationSet) error {
 // checkPreemptorStillWaits verifies that no task restarts or stays suspended for a preemptor that has gone.
 func (h *HistoryChecker) checkPreemptorStillWaits(f Fact) error {
 	e := h.replica
-	t := e.env.tasks[TaskOf(f)]
+	t := e.env.Tasks[TaskOf(f)]
 	switch f := f.(type) {
 	case LeaseClosing:
 		c := f.Reason.Code
 		restartsForPreemptor := (c == work.Migrated || c == work.Resized) &&
 			t.PlannedRestart != nil && t.PlannedRestart.Preemptor != 0 &&
 			t.SizePinnedBy == "" // No user requested the resize.
-		if restartsForPreemptor && e.pools.preemptorOf(t.ID) == nil {
+		if restartsForPreemptor && e.pools.PreemptorOf(t.ID) == nil {
 			return fmt.Errorf("task %d starts again for task %d, which does not wait for it any more", t.ID, t.PlannedRestart.Preemptor)
 		}
 	case Suspended:
-		if lease := t.lease; lease != nil && lease.Preemptor != 0 && e.pools.preemptorOf(t.ID) == nil && // Its preemptor has gone.
-			t.pool.queue.Len() == 0 && !e.env.onDrainingGPU(lease) && // Nothing else needs it to leave.
-			lease.phase() == PhaseSuspending {
+		if lease := t.CurrentLease; lease != nil && lease.Preemptor != 0 && e.pools.PreemptorOf(t.ID) == nil && // Its preemptor has gone.
+			t.Pool.Queue.Len() == 0 && !e.env.OnDrainingGPU(lease) && // Nothing else needs it to leave.
+			lease.Phase() == PhaseSuspending {
 			return fmt.Errorf("task %d stays suspended for task %d, which does not wait for it any more", t.ID, lease.Preemptor)
 		}
 	}
@@ -363,9 +365,21 @@ func (h *HistoryChecker) CheckRecovery(e *Engine) error {
 // a restart.
 func (e *Engine) durableTimers() []timer.Timer {
 	volatile := []timer.Kind{timer.TTL, timer.TTLStopwatches, timer.Preempt, timer.Lease, timer.Idle, timer.Resize, timer.RecoveryGraceEnd, timer.ClaimEnd}
-	out := slices.DeleteFunc(slices.Clone(e.env.timers.All()), func(t timer.Timer) bool {
-		return t.At <= e.env.now || slices.Contains(volatile, t.Kind) || !e.isCurrent(t)
+	out := slices.DeleteFunc(slices.Clone(e.env.Timers.All()), func(t timer.Timer) bool {
+		return t.At <= e.env.Now || slices.Contains(volatile, t.Kind) || !e.isCurrent(t)
 	})
 	slices.SortFunc(out, timer.Timer.Compare)
 	return slices.Compact(out)
+}
+
+// checkChargeKept verifies that rebinding never raises a tenant's usage, and never drops the quota charge of a member
+// that may still run.
+func (h *HistoryChecker) checkChargeKept(f PodBindingChanged) error {
+	_, p := h.replica.env.MustPart(f.Owner)
+	before, after := p.Milli(), f.Part.Milli()
+	droppedEarly := after == 0 && before > 0 && p.Phase != PhaseEnded
+	if after > before || droppedEarly {
+		return fmt.Errorf("member %s was charged %d thousandths of a GPU, and now %d", f.Owner, before, after)
+	}
+	return nil
 }

@@ -101,7 +101,7 @@ func (w *benchWorld) answer(commands []work.Command) {
 		case work.Start:
 			w.running = append(w.running, c.Owner)
 		case work.Stop:
-			ev = ProcessExited{c.Owner, work.Exit{Code: 143}}
+			ev = ProcessExited{Owner: c.Owner, Exit: work.Exit{Code: 143}}
 		}
 		if ev == nil {
 			continue
@@ -202,7 +202,7 @@ func benchFinish(b *testing.B, w *benchWorld, waiting int) {
 		}
 		o := owners[0]
 		owners = owners[1:]
-		w.e.Step(w.now, ProcessExited{o, work.Exit{}})
+		w.e.Step(w.now, ProcessExited{Owner: o, Exit: work.Exit{}})
 		due = append(due, w.e.Step(w.now, FreeDone{o}).Commands...)
 	}
 }

@@ -11,6 +11,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/gpupool/gpupool/internal/core/engine/explain"
+	"github.com/gpupool/gpupool/internal/core/engine/place"
+	"github.com/gpupool/gpupool/internal/core/engine/state"
 	"github.com/gpupool/gpupool/internal/core/engine/timer"
 	"github.com/gpupool/gpupool/internal/core/gpu"
 	"github.com/gpupool/gpupool/internal/core/work"
@@ -37,7 +40,7 @@ func newAdvisedPool(t *testing.T, seed uint64, met map[string]int) advisedPool {
 	a := advisedPool{newFullPool(seed, nil), t, seed, met, new([]error)}
 	a.e.Follow(nil)
 	if seed%3 == 0 {
-		main := a.e.pools.all[0].Pool
+		main := a.e.pools.All[0].Pool
 		main.Hosts = []string{"h*"}
 		a.step(SetPools{[]work.Pool{main, {Name: "spare", Hosts: []string{"spare"}, Mode: work.Dynamic, OnKubernetes: a.hasPods}}})
 		host := gpu.HostInfo{Name: "spare", CPUMilli: 16000, MemMiB: 1 << 20, GPUs: []gpu.GPUInfo{{ID: "s", Model: "T4"}}}
@@ -48,7 +51,7 @@ func newAdvisedPool(t *testing.T, seed uint64, met map[string]int) advisedPool {
 	}
 	if seed%5 < 2 {
 		floor := work.Floor{GPUs: 2, Needed: a.rng.IntN(3), Busy: seed%2 == 0, Request: work.Request{GPUs: 1}}
-		a.step(SetFloor{"p", &floor})
+		a.step(SetFloor{Pool: "p", Floor: &floor})
 		a.try(func() {
 			a.submit(work.Spec{Tenant: "a", Priority: work.Normal, Request: work.Request{GPUs: 7}}, time.Hour)
 		})
@@ -70,11 +73,11 @@ func (a advisedPool) disturb() {
 	case 0:
 		a.step(SetGPUVerdict{GPU: r.IntN(4), Action: pickOf(r, "", gpu.VerdictCordon, gpu.VerdictCordon), By: "an admin"})
 	case 1:
-		a.step(Book{pickOf(r, "a", "b"), "p", 1 + r.IntN(2), a.now.Add(a.minutes(600)), time.Hour, "its owner", false, ""})
+		a.step(Book{Tenant: pickOf(r, "a", "b"), Pool: "p", GPUs: 1 + r.IntN(2), From: a.now.Add(a.minutes(600)), Duration: time.Hour, By: "its owner", Operator: false, Kind: ""})
 	case 2:
 		s := work.Spec{Tenant: "b", Class: work.Interactive, Request: work.Request{GPUs: 1}}
 		s.OnIdle = work.IdlePark
-		a.step(Park{a.submit(s, 99*time.Hour), "its owner"})
+		a.step(Park{Task: a.submit(s, 99*time.Hour), By: "its owner"})
 	case 3:
 		a.step(Submit{work.Spec{Tenant: "a", Pool: "p", Priority: work.Normal, Request: work.Request{GPUs: 1}, LeaseTTL: time.Minute}})
 	case 4, 5:
@@ -94,15 +97,15 @@ func (a advisedPool) snapshot() []byte {
 }
 
 func (a advisedPool) copyOf(state []byte) *harness {
-	e, err := Restore(a.e.env.cfg, state)
+	e, err := Restore(a.e.env.Cfg, state)
 	if err != nil {
 		a.t.Fatal(err)
 	}
-	e.env.recoveryGraceEnd = 0
+	e.env.RecoveryGraceEnd = 0
 	for _, t := range a.e.Tasks() { // A snapshot lacks the time of the next search for victims, so all would be due at once.
-		if t.inQueue && t.nextPreemptAt > a.now {
-			e.env.tasks[t.ID].nextPreemptAt = t.nextPreemptAt
-			e.env.timers.Add(t.nextPreemptAt, timer.Preempt, work.Owner{Task: t.ID})
+		if t.InQueue && t.NextPreemptAt > a.now {
+			e.env.Tasks[t.ID].NextPreemptAt = t.NextPreemptAt
+			e.env.Timers.Add(t.NextPreemptAt, timer.Preempt, work.Owner{Task: t.ID})
 		}
 	}
 	return &harness{e: e, now: a.now, runs: maps.Clone(a.runs), ends: maps.Clone(a.ends), started: map[work.TaskID]work.Time{}}
@@ -123,7 +126,7 @@ func (m *harness) follow(t *Task, r remedy.Remedy) work.TaskID {
 		m.cancelAll((*Task).IsModelWorker) // The endpoint drains them between two requests.
 		return t.ID
 	case remedy.StopServers:
-		servers := m.e.explainer.ownServersInTheWay(m.e.env.tasks[t.ID]).tasks
+		servers := m.e.explainer.OwnServersInTheWay(m.e.env.Tasks[t.ID]).Tasks
 		m.cancelAll(func(x *Task) bool { return x.ID != t.ID && (x.IsQueued() || x.WakeRequested) }) // It is then its turn.
 		m.cancelAll(func(x *Task) bool { return slices.Contains(servers, x) })
 		return t.ID
@@ -147,13 +150,13 @@ func (m *harness) follow(t *Task, r remedy.Remedy) work.TaskID {
 
 // waitHasAnEnd reports whether a task needs the end of no server. The models' floor may have taken a freed GPU.
 func (m *harness) waitHasAnEnd(t *Task) bool {
-	_, at := m.e.explainer.fitAtLast(t, func(l *Lease) work.Time {
-		if m.e.env.runsToCompletion(l.task) || m.e.pools.withinGuarantee(t) && m.e.placer.borrowsGuaranteeOf(t, l) {
+	_, at := m.e.explainer.FitAtLast(t, func(l *Lease) work.Time {
+		if m.e.env.RunsToCompletion(l.OwningTask) || m.e.pools.WithinGuarantee(t) && m.e.placer.BorrowsGuaranteeOf(t, l) {
 			return m.now
 		}
-		return m.e.backfill.expectedEnd(l)
-	}, byLimit, byFloor)
-	return at < never && m.e.placer.whyBlocked(t).Code != work.WaitGuarantee
+		return m.e.backfill.ExpectedEnd(l)
+	}, place.ByLimit, place.ByFloor)
+	return at < state.Never && m.e.placer.WhyBlocked(t).Code != work.WaitGuarantee
 }
 
 func (m *harness) cancelAll(matches func(*Task) bool) {
@@ -163,39 +166,39 @@ func (m *harness) cancelAll(matches func(*Task) bool) {
 }
 
 // remove takes away what a task was told that it waits for.
-func (m *harness) remove(t *Task, why cause) {
-	switch why.obstacle {
-	case byNothing:
-		m.e.pools.requestPassInAllPools()
+func (m *harness) remove(t *Task, why explain.Cause) {
+	switch why.Obstacle {
+	case place.ByNothing:
+		m.e.pools.RequestPassInAllPools()
 		m.step(Tick{})
-	case byGate:
+	case place.ByGate:
 		m.step(Hold{Task: t.ID})
-	case byLimit:
+	case place.ByLimit:
 		for _, tenant := range m.e.Tenants() {
 			if (tenant.Name == t.Tenant()) == (why.Code == work.WaitLimit) {
 				m.step(SetTenant{work.Tenant{Name: tenant.Name}})
 			}
 		}
-	case byBooking:
+	case place.ByBooking:
 		for _, b := range m.e.Bookings() {
 			if strings.Contains(why.Msg, b.From.Text()+" to "+b.To.Text()) {
 				m.step(Unbook{ID: b.ID})
 			}
 		}
-	case byParkedTask:
+	case place.ByParkedTask:
 		m.cancelAll((*Task).IsParked)
-	case byReservation: // The next task would inherit the reservation.
-		m.cancelAll(func(o *Task) bool { return o.ID != t.ID && o.inQueue })
-	case byFloor:
+	case place.ByReservation: // The next task would inherit the reservation.
+		m.cancelAll(func(o *Task) bool { return o.ID != t.ID && o.InQueue })
+	case place.ByFloor:
 		m.step(SetFloor{Pool: "p"})
-	case byMinRuntime:
+	case place.ByMinRuntime:
 		m.pass(t.QueuedAt.Add(testMinRuntime + time.Second))
 		m.step(Tick{})
-	case byHardware:
+	case place.ByHardware:
 		for _, g := range m.e.GPUs() {
 			m.step(SetGPUVerdict{GPU: g.Number, By: "an admin"})
 		}
-	case byRunningTasks:
+	case place.ByRunningTasks:
 		m.cancelAll(func(o *Task) bool { return o.ID != t.ID })
 		m.pass(m.now.Add(testGrace))
 	}
@@ -216,11 +219,11 @@ func (a advisedPool) tryAllAdvice() {
 // tryGuarantee asks for a model worker, as a request does, and follows the advice that an admin gets if jobs are in its way.
 func (a advisedPool) tryGuarantee(state []byte) {
 	m := a.copyOf(state)
-	if m.e.pools.all[0].Floor == nil {
-		m.step(SetFloor{"p", &work.Floor{GPUs: 1, Needed: 1, Request: work.Request{GPUs: 1}}})
+	if m.e.pools.All[0].Floor == nil {
+		m.step(SetFloor{Pool: "p", Floor: &work.Floor{GPUs: 1, Needed: 1, Request: work.Request{GPUs: 1}}})
 	}
 	m.cancelAll((*Task).IsModelWorker)
-	worker := m.e.env.tasks[m.submit(*m.e.trialWorker("p", work.Request{GPUs: 1}).Spec, 99*time.Hour)]
+	worker := m.e.env.Tasks[m.submit(*m.e.trialWorker("p", work.Request{GPUs: 1}).Spec, 99*time.Hour)]
 	jobs := m.e.JobsInTheWay(worker.ID)
 	if jobs.AdvisedGPUs == 0 {
 		return
@@ -234,14 +237,14 @@ func (a advisedPool) tryGuarantee(state []byte) {
 
 func (a advisedPool) tryAdvice(adviser *Engine, t *Task, state []byte) {
 	x, _ := adviser.Explain(t.ID)
-	told := fmt.Sprintf("seed %d at %s: task %d (%s) is told %q", a.seed, a.now.Text(), t.ID, t.request(), x.Reason.Msg)
-	for _, r := range slices.Concat(x.Options.remedies, x.Alternatives.remedies) {
+	told := fmt.Sprintf("seed %d at %s: task %d (%s) is told %q", a.seed, a.now.Text(), t.ID, t.Request(), x.Reason.Msg)
+	for _, r := range slices.Concat(x.Options.Remedies, x.Alternatives.Remedies) {
 		a.met["remedy: "+string(r.Kind)]++
 		m := a.copyOf(state)
-		switch after := m.e.env.tasks[m.follow(t, r)]; {
+		switch after := m.e.env.Tasks[m.follow(t, r)]; {
 		case m.err != nil:
 			a.failf("%s; the remedy %q is refused: %v", told, r.Kind, m.err)
-		case r.Kind == remedy.Release && !after.gated():
+		case r.Kind == remedy.Release && !after.Gated():
 		case r.Kind == remedy.StopServers && after.IsQueued() && m.waitHasAnEnd(after):
 		case after.IsQueued():
 			a.failf("%s; after the remedy %q it still waits: %s", told, r.Kind, m.e.StateReason(after).Msg)
@@ -252,11 +255,11 @@ func (a advisedPool) tryAdvice(adviser *Engine, t *Task, state []byte) {
 		a.failf("seed %d: a pod is told of a flag: %s", a.seed, shown)
 	}
 
-	why, m := adviser.explainer.whyWaiting(t), a.copyOf(state)
-	a.met["cause: "+string(why.obstacle)]++
+	why, m := adviser.explainer.WhyWaiting(t), a.copyOf(state)
+	a.met["cause: "+string(why.Obstacle)]++
 	m.remove(t, why)
-	if after := m.e.env.tasks[t.ID]; after.IsQueued() && m.e.StateReason(after) == why.Reason {
-		a.failf("%s, and the same without that cause (%s)", told, why.obstacle)
+	if after := m.e.env.Tasks[t.ID]; after.IsQueued() && m.e.StateReason(after) == why.Reason {
+		a.failf("%s, and the same without that cause (%s)", told, why.Obstacle)
 	}
 }
 
@@ -300,7 +303,7 @@ func TestAdviceWorks(t *testing.T) {
 	}
 	exemptions.UsePercent(t, "advice-fails-on-unseen-seeds", unseenFailures, draws)
 	t.Log(met)
-	delete(met, "cause: "+string(byNothing)) // It is rare, and the scheduler would do better without it.
+	delete(met, "cause: "+string(place.ByNothing)) // It is rare, and the scheduler would do better without it.
 	const remedies, causes = 11, 9
 	if len(met) != remedies+causes {
 		t.Errorf("want %d kinds of remedy and %d of cause, and met %q", remedies, causes, slices.Sorted(maps.Keys(met)))

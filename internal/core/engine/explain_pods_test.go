@@ -86,10 +86,10 @@ func TestRelaxedBudgetStartsAPass(t *testing.T) {
 	l.pass(l.now.Add(11 * time.Minute))
 	l.step(Protect{map[work.TaskID]bool{borrower.ID: true}})
 	owner := l.job(1, work.Spec{Tenant: "b"})
-	if !borrower.IsRunning() || owner.Reservation() != nil && owner.Reservation().preempts() {
+	if !borrower.IsRunning() || owner.Reservation() != nil && owner.Reservation().Preempts() {
 		t.Fatal("a protected task is preempted")
 	}
-	if l.step(Protect{}); !owner.IsRunning() && (owner.Reservation() == nil || !owner.Reservation().preempts()) {
+	if l.step(Protect{}); !owner.IsRunning() && (owner.Reservation() == nil || !owner.Reservation().Preempts()) {
 		t.Error("the owner does not preempt in the step that ends the protection")
 	}
 }

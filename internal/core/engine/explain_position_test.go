@@ -8,6 +8,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/gpupool/gpupool/internal/core/engine/explain"
+	"github.com/gpupool/gpupool/internal/core/engine/place"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 )
@@ -165,7 +167,7 @@ func drawShownStarts(seed uint64, withLimits bool) (l sweepLab, shown map[work.T
 			MaxRuntime: pickOf(l.rng, 0, runs*3/2, runs*3/2, 3*runs, 24*time.Hour),
 		}
 		for range pickOf(l.rng, 1, 1, 1, gpus) {
-			if id := l.submit(s, l.between(0.6, 1.4, runs)); l.e.env.tasks[id].IsQueued() {
+			if id := l.submit(s, l.between(0.6, 1.4, runs)); l.e.env.Tasks[id].IsQueued() {
 				x, _ := l.e.Explain(id)
 				shown[id] = shownStart{x, len(starts), l.e.Positions("p")}
 			}
@@ -187,7 +189,7 @@ func TestShortJobBackfillsWhileWideJobAwaitsModels(t *testing.T) {
 	}
 	l.expect(work.Queued, wide, l.job(1, work.Spec{Tenant: "b", MaxRuntime: time.Hour}), l.job(1, work.Spec{Tenant: "b", Priority: work.High}))
 	l.pass(l.now.Add(2 * time.Minute))
-	l.step(SetFloor{"p", &work.Floor{GPUs: 1, Needed: 1, Request: work.Request{GPUs: 1}}})
+	l.step(SetFloor{Pool: "p", Floor: &work.Floor{GPUs: 1, Needed: 1, Request: work.Request{GPUs: 1}}})
 	l.expect(work.Queued, l.job(1, work.Spec{Tenant: "b", MaxRuntime: time.Minute}))
 }
 
@@ -199,7 +201,7 @@ func TestWrongPredictionBackfillsOnlyOnce(t *testing.T) {
 	l.expect(work.StateRunning, long)
 	l.pass(l.now.Add(2 * time.Hour))
 	l.expect(work.StateRunning, wide)
-	if _, last := l.e.backfill.terms(long, window{first: wide, predicted: l.now.Add(time.Hour)}); last != 0 {
+	if _, last := l.e.backfill.Terms(long, place.Window{First: wide, Predicted: l.now.Add(time.Hour)}); last != 0 {
 		t.Errorf("after it has overstayed one reservation, it may backfill the next for %s", last.Sub(l.now))
 	}
 }
@@ -213,7 +215,7 @@ func TestReservationIsShownFirst(t *testing.T) {
 	wide := l.job(3, work.Spec{})
 	first, _ := l.e.Explain(reserved.ID)
 	second, _ := l.e.Explain(wide.ID)
-	if positions := l.e.Positions("p"); positions[reserved.ID] != 1 || positions[wide.ID] != 2 || first.Behind != (Behind{}) {
+	if positions := l.e.Positions("p"); positions[reserved.ID] != 1 || positions[wide.ID] != 2 || first.Behind != (explain.Behind{}) {
 		t.Errorf("the positions are %v, and the task with the reservation is behind %+v", positions, first.Behind)
 	}
 	l.says(second.Behind.Why, "are reserved")

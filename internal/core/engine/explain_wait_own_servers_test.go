@@ -61,7 +61,7 @@ func TestNoRemedyIfAnotherTenantsServerBlocksToo(t *testing.T) {
 func TestOwnServerIsNotBlamedIfAnotherHostWillBeFree(t *testing.T) {
 	for name, fill := range map[string]func(membersLab){
 		"a borrower's server": func(l membersLab) {
-			p := l.e.pools.all[0].Pool
+			p := l.e.pools.All[0].Pool
 			p.MinRuntime = 10 * time.Minute
 			l.step(SetPools{[]work.Pool{p}})
 			l.step(SetTenant{work.Tenant{Name: "bob", GuaranteeGPUs: 6}})

@@ -35,7 +35,7 @@ func TestMaintenanceIsNotBlamedOnTheModels(t *testing.T) {
 
 func TestOnlyClaimsInTheWayAreBlamed(t *testing.T) {
 	l := newFloorLab(t, 2, work.Floor{GPUs: 1, Needed: 1})
-	l.step(Book{"b", "p", 1, l.now, time.Hour, "b", false, ""})
+	l.step(Book{Tenant: "b", Pool: "p", GPUs: 1, From: l.now, Duration: time.Hour, By: "b", Operator: false, Kind: ""})
 	told := l.told(l.job(1, work.Spec{AdoptedWorkload: "pod"}), work.RoleTenant)
 	l.says(told, "booked by another tenant")
 	l.omits(told, "parked")
@@ -75,8 +75,12 @@ func TestGPUThatAPlainJobCannotHaveIsKept(t *testing.T) {
 		want  GPUState
 	}{
 		{func(l floorLab) { l.parkedNotebook() }, GPUKept},
-		{func(l floorLab) { l.step(Book{"b", "p", 1, l.now.Add(2 * time.Hour), time.Hour, "b", false, ""}) }, GPUKept},
-		{func(l floorLab) { l.step(Book{"b", "p", 1, l.now.Add(48 * time.Hour), time.Hour, "b", false, ""}) }, GPUFree},
+		{func(l floorLab) {
+			l.step(Book{Tenant: "b", Pool: "p", GPUs: 1, From: l.now.Add(2 * time.Hour), Duration: time.Hour, By: "b", Operator: false, Kind: ""})
+		}, GPUKept},
+		{func(l floorLab) {
+			l.step(Book{Tenant: "b", Pool: "p", GPUs: 1, From: l.now.Add(48 * time.Hour), Duration: time.Hour, By: "b", Operator: false, Kind: ""})
+		}, GPUFree},
 	} {
 		l := newFloorLab(t, 1, work.Floor{})
 		c.claim(l)
@@ -89,8 +93,8 @@ func TestGPUThatAPlainJobCannotHaveIsKept(t *testing.T) {
 
 func TestExpectedStartDoesNotCountOnAParkedTasksGPU(t *testing.T) {
 	l := newFloorLab(t, 2, work.Floor{})
-	l.step(Book{"b", "p", 1, l.now.Add(3 * time.Hour), time.Hour, "b", false, ""})
-	l.step(Park{l.job(1, work.Spec{Elastic: work.Elastic{OnIdle: work.IdlePark}}).ID, "a"})
+	l.step(Book{Tenant: "b", Pool: "p", GPUs: 1, From: l.now.Add(3 * time.Hour), Duration: time.Hour, By: "b", Operator: false, Kind: ""})
+	l.step(Park{Task: l.job(1, work.Spec{Elastic: work.Elastic{OnIdle: work.IdlePark}}).ID, By: "a"})
 	if x, _ := l.e.Explain(l.job(1, work.Spec{}).ID); x.Start.Likely != l.now.Add(4*time.Hour) {
 		t.Errorf("it is expected in %s, want the booking's end in 4h", x.Start.Likely.Sub(l.now))
 	}

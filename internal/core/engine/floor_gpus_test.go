@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/gpupool/gpupool/internal/core/engine/state"
 	"github.com/gpupool/gpupool/internal/core/gpu"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/site/hosttest"
@@ -25,7 +26,7 @@ func newFloorLab(t *testing.T, gpus int, floor work.Floor, tenants ...work.Tenan
 	pool := work.Pool{MinRuntime: 10 * time.Minute, Booking: work.BookingRules{MaxDuration: time.Hour, MaxAdvance: 999 * time.Hour, MaxPerTenant: 9}}
 	l.setUp(pool, 1, gpus, append([]work.Tenant{{Name: work.ModelsTenant}, {Name: "a"}, {Name: "b"}}, tenants...)...)
 	floor.Request.GPUs = 1
-	l.step(SetFloor{"p", &floor})
+	l.step(SetFloor{Pool: "p", Floor: &floor})
 	t.Cleanup(func() {
 		if err := l.e.Check(); err != nil || l.err != nil {
 			t.Error(err, l.err)
@@ -39,7 +40,7 @@ func (l floorLab) job(gpus int, s work.Spec) *Task {
 	if s.Tenant == "" {
 		s.Tenant = "a"
 	}
-	return l.e.env.tasks[l.submit(s, 999*time.Hour)]
+	return l.e.env.Tasks[l.submit(s, 999*time.Hour)]
 }
 
 func (l floorLab) worker() *Task {
@@ -84,7 +85,7 @@ func TestFloorIsLentOnlyWithConsent(t *testing.T) {
 	l.expect(work.Queued, plain, slow, borrower)
 	l.says(l.e.StateReason(plain).Msg, "kept for models")
 
-	l.step(SetFloor{"p", &work.Floor{GPUs: 1, Request: work.Request{GPUs: 1}}})
+	l.step(SetFloor{Pool: "p", Floor: &work.Floor{GPUs: 1, Request: work.Request{GPUs: 1}}})
 	l.expect(work.StateRunning, first, borrower)
 	l.says(l.e.DescribeBorrowing(borrower), "the models' floor")
 	l.expect(work.StateRunning, l.worker(), first)
@@ -99,7 +100,7 @@ func TestBorrowersWithAMinuteOfGrace(t *testing.T) {
 		l := newFloorLab(t, 2, work.Floor{GPUs: 1})
 		first, borrower := l.job(1, work.Spec{}), l.job(1, s)
 		l.expect(work.StateRunning, first, borrower)
-		l.step(ProcessExited{Owner: borrower.lease.owner(0), Exit: work.Exit{Code: 137, KilledExternally: true, CutShort: true}})
+		l.step(ProcessExited{Owner: borrower.CurrentLease.Owner(0), Exit: work.Exit{Code: 137, KilledExternally: true, CutShort: true}})
 		x, _ := l.e.Explain(borrower.ID)
 		l.says(x.CutShort, "attempt 1 was killed after its grace period of 1m")
 	}
@@ -117,7 +118,7 @@ func TestExpectedStartDoesNotCountOnTheFloor(t *testing.T) {
 func TestFloorGrowsAsJobsEnd(t *testing.T) {
 	l := newFloorLab(t, 2, work.Floor{})
 	a, b, next := l.job(1, work.Spec{}), l.job(1, work.Spec{}), l.job(1, work.Spec{Tenant: "b"})
-	l.step(SetFloor{"p", &work.Floor{GPUs: 1, Needed: 1, Request: work.Request{GPUs: 1}}})
+	l.step(SetFloor{Pool: "p", Floor: &work.Floor{GPUs: 1, Needed: 1, Request: work.Request{GPUs: 1}}})
 	worker, wish := l.worker(), l.worker()
 	l.pass(l.now.Add(time.Hour))
 	l.expect(work.Queued, worker)
@@ -136,7 +137,7 @@ func TestWorkersAboveFloorAreReclaimed(t *testing.T) {
 	job := l.job(2, work.Spec{})
 	l.expect(work.Queued, job, l.worker())
 	l.reclaims(nil, extra.ID)
-	l.step(SetFloor{"p", &work.Floor{GPUs: 1, Needed: 1, Request: work.Request{GPUs: 1}, EmptyWorkers: []work.TaskID{floor.ID}}})
+	l.step(SetFloor{Pool: "p", Floor: &work.Floor{GPUs: 1, Needed: 1, Request: work.Request{GPUs: 1}, EmptyWorkers: []work.TaskID{floor.ID}}})
 	l.reclaims(nil, floor.ID)
 	l.step(Cancel{Task: extra.ID})
 	l.expect(work.StateRunning, job)
@@ -152,9 +153,9 @@ func TestOversizedJob(t *testing.T) {
 		l.says(l.e.DescribeOversized(job), []string{"is not preempted", "is preempted"}[guarantee])
 		l.reclaims(nil)
 		// A conversation keeps the job out. If requests could preempt it, so does any recent need.
-		l.step(SetFloor{"p", &work.Floor{GPUs: 1, Needed: 1, InUse: guarantee == 0, Request: work.Request{GPUs: 1}}})
+		l.step(SetFloor{Pool: "p", Floor: &work.Floor{GPUs: 1, Needed: 1, InUse: guarantee == 0, Request: work.Request{GPUs: 1}}})
 		l.reclaims([]work.TaskID{worker.ID})
-		l.step(SetFloor{"p", &work.Floor{GPUs: 1, Needed: 1 - guarantee, Request: work.Request{GPUs: 1}}})
+		l.step(SetFloor{Pool: "p", Floor: &work.Floor{GPUs: 1, Needed: 1 - guarantee, Request: work.Request{GPUs: 1}}})
 		l.reclaims([]work.TaskID{worker.ID}, worker.ID)
 		l.step(Cancel{Task: worker.ID})
 		l.expect(work.StateRunning, job)
@@ -228,7 +229,7 @@ func TestBookingHasGPUsOfOneKind(t *testing.T) {
 func TestLeaseRunsUntilDistantBooking(t *testing.T) {
 	l := newFloorLab(t, 1, work.Floor{})
 	l.step(Book{Tenant: "b", Pool: "p", GPUs: 1, From: l.now.Add(48 * time.Hour), Duration: time.Hour})
-	lease := l.e.env.tasks[l.step(Submit{work.Spec{Tenant: "a", Pool: "p", LeaseTTL: 99 * time.Hour, Grace: time.Second, Request: work.Request{GPUs: 1}}})]
+	lease := l.e.env.Tasks[l.step(Submit{work.Spec{Tenant: "a", Pool: "p", LeaseTTL: 99 * time.Hour, Grace: time.Second, Request: work.Request{GPUs: 1}}})]
 	l.says(l.e.DescribeBorrowing(lease), "booking begins")
 	l.pass(l.now.Add(48*time.Hour + time.Minute))
 	l.expect(work.Failed, lease)
@@ -259,8 +260,8 @@ func TestFloorAmongNeighbours(t *testing.T) {
 		n.step(SetTenant{work.Tenant{Name: work.ModelsTenant, GuaranteeGPUs: guarantee}})
 		n.e.Follow(func(f Fact) {
 			if c, ok := f.(LeaseClosing); ok && c.Reason.Code == work.Preempted && guarantee == 0 {
-				if by := n.e.pools.preemptorOf(c.Task); by != nil && by.Spec.IsModelWorker() {
-					n.expect("consent", n.e.env.mayBorrowFloor(n.e.env.tasks[c.Task]), n.e.env.tasks[c.Task])
+				if by := n.e.pools.PreemptorOf(c.Task); by != nil && by.Spec.IsModelWorker() {
+					n.expect("consent", n.e.env.MayBorrowFloor(n.e.env.Tasks[c.Task]), n.e.env.Tasks[c.Task])
 				}
 			}
 		})
@@ -268,7 +269,7 @@ func TestFloorAmongNeighbours(t *testing.T) {
 			n.misbehave()
 			r := work.Request{GPUs: 1 + n.rng.IntN(2)}
 			if i%5 == 0 {
-				n.step(SetFloor{"p", &work.Floor{GPUs: n.rng.IntN(5), Needed: n.rng.IntN(3), Request: r}})
+				n.step(SetFloor{Pool: "p", Floor: &work.Floor{GPUs: n.rng.IntN(5), Needed: n.rng.IntN(3), Request: r}})
 				n.try(func() { n.submit(*n.e.trialWorker("p", n.e.Leftover("p", r, 1024)).Spec, n.minutes(30)) })
 			}
 			var idle []work.TaskID
@@ -292,7 +293,7 @@ func TestFloorAmongNeighbours(t *testing.T) {
 func TestTenantsShareWhatModelsLeave(t *testing.T) {
 	l := newFloorLab(t, 4, work.Floor{GPUs: 2, Needed: 2})
 	l.expect(work.StateRunning, l.worker(), l.worker(), l.job(1, work.Spec{}), l.job(1, work.Spec{Tenant: "b"}))
-	if _, entitled, _ := l.e.pools.all[0].shares.FairShare(l.now, "a"); entitled != 0.25 {
+	if _, entitled, _ := l.e.pools.All[0].Shares.FairShare(l.now, "a"); entitled != 0.25 {
 		t.Errorf("a fair share of %g, want a quarter", entitled)
 	}
 }
@@ -339,7 +340,7 @@ func TestSuccessorOfADrainedWorkerGetsTheNextGPU(t *testing.T) {
 			l.job(1, work.Spec{})
 		}
 		next := l.job(1, work.Spec{Tenant: "b"})
-		l.step(SetGPUVerdict{gpusOf(old.lease.heldParts())[0], gpu.VerdictDrain, "a fan", "ann"})
+		l.step(SetGPUVerdict{GPU: state.GPUsOf(old.CurrentLease.HeldParts())[0], Action: gpu.VerdictDrain, Reason: "a fan", By: "ann"})
 		l.changeFloor(func(f *work.Floor) { f.ReplacedWorkers = []work.TaskID{old.ID} })
 		successor := l.worker()
 		l.step(Cancel{Task: job.ID})

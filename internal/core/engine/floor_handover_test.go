@@ -51,13 +51,13 @@ func TestSuccessorInheritsItsPredecessorsGPUs(t *testing.T) {
 func TestSuccessorInheritsWhatAnOwnersJobLeaves(t *testing.T) {
 	l := newFloorLab(t, 1, work.Floor{GPUs: 1, Needed: 1, InUse: true})
 	beside, old := l.smallJob("a", true), l.worker()
-	held := old.lease.milli()
+	held := old.CurrentLease.Milli()
 	next, successor := l.smallJob("a", true), l.worker()
 	l.changeFloor(func(f *work.Floor) { f.Handover = &work.Handover{From: old.ID, To: successor.ID} })
 	l.step(Cancel{Task: old.ID})
 	l.expect(work.StateRunning, beside, successor)
 	l.expect(work.Queued, next)
-	if got := successor.lease.milli(); got != held {
+	if got := successor.CurrentLease.Milli(); got != held {
 		t.Errorf("the successor has %d/1000 of the GPU, and its predecessor had %d", got, held)
 	}
 }

@@ -14,8 +14,8 @@ func (l floorLab) smallJob(tenant string, byOwner bool) *Task {
 
 // offer tells the engine what a worker can spare, and returns the worker's size afterwards.
 func (l floorLab) offer(worker *Task, spare work.SpareMemory) (milli int) {
-	l.step(ResizeWorker{worker.ID, spare})
-	return worker.lease.milli()
+	l.step(ResizeWorker{Worker: worker.ID, Spare: spare})
+	return worker.CurrentLease.Milli()
 }
 
 func TestWorkerShrinksForItsOwnersJobAndGrowsBack(t *testing.T) {
@@ -113,7 +113,7 @@ func TestOwnersJobForgoesMIGOnlyToSpareTheModels(t *testing.T) {
 			t.Errorf("%s: a repeated submission is not recognised", name)
 		}
 		l.offer(worker, work.SpareMemory{MiB: 20 << 10})
-		if shares := job.hasOpenLease() && job.lease.Parts[0].Slices[0].IsShared(); shares != c.shares {
+		if shares := job.HasOpenLease() && job.CurrentLease.Parts[0].Slices[0].IsShared(); shares != c.shares {
 			t.Errorf("%s: the job has a share: %t, want %t", name, shares, c.shares)
 		}
 	}

@@ -9,14 +9,14 @@ import (
 )
 
 func (l floorLab) changeFloor(change func(*work.Floor)) {
-	floor := *l.e.pools.byName["p"].Floor
+	floor := *l.e.pools.ByName["p"].Floor
 	change(&floor)
-	l.step(SetFloor{"p", &floor})
+	l.step(SetFloor{Pool: "p", Floor: &floor})
 }
 
 // replace cordons a worker's GPU, and returns its successor.
 func (l floorLab) replace(worker *Task) *Task {
-	l.step(SetGPUVerdict{GPU: worker.lease.Parts[0].Slices[0].GPU, Action: gpu.VerdictCordon})
+	l.step(SetGPUVerdict{GPU: worker.CurrentLease.Parts[0].Slices[0].GPU, Action: gpu.VerdictCordon})
 	l.changeFloor(func(f *work.Floor) { f.ReplacedWorkers = []work.TaskID{worker.ID} })
 	return l.worker()
 }
@@ -132,7 +132,7 @@ func TestGuaranteeWaitsForAMoveUntilItIsDue(t *testing.T) {
 
 func TestBookingIsNotBlamedOnJobs(t *testing.T) {
 	l := newFloorLab(t, 1, work.Floor{})
-	l.step(Book{"a", "p", 1, l.now, time.Hour, "ann", false, ""})
+	l.step(Book{Tenant: "a", Pool: "p", GPUs: 1, From: l.now, Duration: time.Hour, By: "ann", Operator: false, Kind: ""})
 	l.says(l.e.JobsInTheWay(l.worker().ID).String(), "booked for jobs until "+l.e.Bookings()[0].To.Text())
 }
 
@@ -147,10 +147,10 @@ func TestWorkerOnABrokenGPUHasNoPlaceInTheFloor(t *testing.T) {
 	old := l.worker()
 	l.job(1, work.Spec{CheckpointInterval: time.Minute})
 	l.slowStops = true
-	broken := Verdict{GPUID: l.e.env.gpuAt(old.lease.Parts[0].Slices[0].GPU).ID, Action: gpu.VerdictBroken}
-	inv := Inventory{Site: "test", Hosts: []gpu.HostInfo{l.e.env.hostAt(0).Info}, Verdicts: []Verdict{broken}}
-	for _, lease := range l.e.leases.sorted() {
-		inv.Parts = append(inv.Parts, ObservedPart{inv.Hosts[0].Name, lease.owner(0)})
+	broken := Verdict{GPUID: l.e.env.GPUAt(old.CurrentLease.Parts[0].Slices[0].GPU).ID, Action: gpu.VerdictBroken}
+	inv := Inventory{Site: "test", Hosts: []gpu.HostInfo{l.e.env.HostAt(0).Info}, Verdicts: []Verdict{broken}}
+	for _, lease := range l.e.leases.Sorted() {
+		inv.Parts = append(inv.Parts, ObservedPart{Host: inv.Hosts[0].Name, Owner: lease.Owner(0)})
 	}
 	l.step(inv)
 	l.expect(work.Yielding, old)

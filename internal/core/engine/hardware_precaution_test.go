@@ -11,7 +11,7 @@ func TestOverruledPrecautionLastsUntilTheNextFault(t *testing.T) {
 	l := newFloorLab(t, 2, work.Floor{})
 	report := func(v Verdict) Event {
 		v.GPUID = "0.1"
-		return Inventory{Site: "test", Hosts: []gpu.HostInfo{l.e.env.hostAt(0).Info}, Verdicts: []Verdict{v}}
+		return Inventory{Site: "test", Hosts: []gpu.HostInfo{l.e.env.HostAt(0).Info}, Verdicts: []Verdict{v}}
 	}
 	precaution := func(faults string) Event {
 		return report(Verdict{Action: gpu.VerdictCordon, Reason: "XID 79", HostFaults: faults, Precaution: true})

@@ -20,7 +20,7 @@ func TestProbationAdmitsOneTask(t *testing.T) {
 				t.Fatal(out.Err)
 			}
 		}
-		e.step.emit(GPUHealthChanged{GPU: 0, Health: gpu.HealthOK, Crashes: 1, Since: now}) // its pause is over
+		e.step.Emit(GPUHealthChanged{GPU: 0, Health: gpu.HealthOK, Crashes: 1, Since: now}) // its pause is over
 		if p != nil {
 			e.tamper(p(e))
 		}

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/gpupool/gpupool/internal/core/engine/state"
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
@@ -33,7 +34,7 @@ func TestFormat1Moves(t *testing.T) {
 	if want := (ReservationSet{Task: 1, OtherVictims: []work.TaskID{2}}); err != nil || !reflect.DeepEqual(f, want) {
 		t.Errorf("got %+v, %v, want %+v", f, err, want)
 	}
-	s := snapshot{smallState: smallState{PoolStates: []poolState{{Reservations: []*Reservation{{ReclaimVictims: []work.TaskID{2}}, {ReclaimVictims: []work.TaskID{3}}}}}}}
+	s := state.Snapshot{SmallState: state.SmallState{PoolStates: []state.PoolState{{Reservations: []*Reservation{{ReclaimVictims: []work.TaskID{2}}, {ReclaimVictims: []work.TaskID{3}}}}}}}
 	err = migrateFormat1(&s, []byte(`{"lines":[{"kept":[{"moving":true},{}]}]}`))
 	if want := []*Reservation{{OtherVictims: []work.TaskID{2}}, {ReclaimVictims: []work.TaskID{3}}}; err != nil || !reflect.DeepEqual(s.PoolStates[0].Reservations, want) {
 		t.Errorf("got %+v, %v", s.PoolStates[0].Reservations, err)

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/elastic"
+	"github.com/gpupool/gpupool/internal/core/engine/state"
 	"github.com/gpupool/gpupool/internal/core/forecast"
 	"github.com/gpupool/gpupool/internal/core/gpu"
 	"github.com/gpupool/gpupool/internal/core/work"
@@ -29,7 +30,7 @@ func sampleFacts() []Fact {
 		BorrowFrom: []string{"q"}, ScaleOutEvery: time.Minute, LatencyReserveGPUs: 1.5, MinRuntime: time.Minute, PreemptPerHour: 3}
 	why := work.CreateSlicesFailed.Reasonf("because")
 	return []Fact{
-		PoolSet{pool},
+		PoolSet{Pool: pool},
 		TenantSet{Tenant: work.Tenant{Name: "a", LimitGPUs: 1.5, GuaranteeGPUs: 0.5, MaxWaiting: 4, MaxRunning: 5, Weight: 2, Tokens: []string{"t"}}},
 		TenantRemoved{Name: "a"},
 		DefaultsSet{Defaults: work.Tenant{Name: work.TenantDefaultsName, LimitModels: map[string]float64{"T4": 0}, LimitCPUMilli: 1, LimitMemMiB: 2}},
@@ -46,40 +47,40 @@ func sampleFacts() []Fact {
 		HostSharingChanged{Host: 1, Sharing: gpu.SharingMPS},
 		Faulted{GPU: 1, At: 5, Code: "XID 31", Description: "page fault", Owner: work.Owner{Task: 2, Epoch: 1}, Reason: &work.Reason{Code: work.ExitCode, Msg: "why"}},
 		ReleaseRequested{Task: 2, Epoch: 1, Cancelled: true, Reason: work.Reason{Code: work.Running, Msg: "why"}},
-		Submitted{1, &spec, forecast.Forecast{P50: 1, P90: 2, Typical: 3, Basis: forecast.TenantTask, Samples: 4}, 5, 6, 1, 2},
-		StartTimeReached{1}, WebhookFinished{1, "why"},
-		HoldChanged{1, true, "ann"},
-		Checkpointed{1, true},
-		ReservationSet{1, 8, []work.Part{part}, []work.TaskID{2}, []work.TaskID{3}, true, 7, 1000, 10, 11, 5, true, 9},
-		ScaleOutRequested{"p", 11, 4.5},
-		Placed{1, 2, []work.Part{part}, 3, Backfill{4, 5, true}, floorLoan, true},
-		FloorSet{"p", &work.Floor{GPUs: 2}},
-		SlicesCreated{o, []string{"MIG-1"}},
-		Started{o},
-		Exited{o, work.Exit{Code: 137, Signal: "SIGKILL", OOM: true, LostReason: "how"}},
-		StateChanged{1, work.Yielding, why},
-		LeaseClosing{1, 2, work.Queued, why, true},
-		FreeRetry{o, 3, 4, "busy"},
-		ProcessStateUnknown{o, 3, 4, "no space left on device"},
-		StartProgressed{7, 2, "its image is fetched"},
-		Freed{o},
-		PodBindingChanged{o, work.Part{Host: 1, QuotaOnlyMilli: 2000, Bound: true}}, StatusNoted{7, "CrashLoopBackOff"}, NodeSetChanged{Name: "a", Hosts: []string{"h"}},
-		Renewed{1, 2, 3},
-		TasksPurged{[]work.TaskID{1, 2}, true},
-		UtilisationClassified{1, elastic.Utilisation{Kind: elastic.Idle, Since: 7, Compute: 0.5, MemMiB: 8}},
-		Suspending{o, why, 7, "ann", 5, true}, ClaimChanged{3, ClaimStatus{true, true, []int{1}}}, PutAtRisk{3, riskBlocked, "cannot start"},
-		Suspended{o, 9, true, 2000},
-		WakeRequested{1, "ann"},
-		Resuming{o},
-		Resumed{o},
-		MoveFailed{1, work.MovePark, "how"},
-		SizeSet{3, &work.Request{GPUs: 2}, "ann"}, RestartPlanned{3, RestartPlan{Move: work.MoveResizeByRestart, At: 9, To: &work.Request{GPUs: 2}, Preemptor: 4, Cost: elastic.ParkCost(1000), Reason: work.Resized.Reasonf("why")}},
-		SpecChanged{3, work.Low, time.Hour, time.Minute, "ann", true, true, true, "p", &work.Request{GPUs: 1}, new(work.Time(9)), new("3f0a"), &forecast.Forecast{P90: time.Hour}}, TerminalAttached{3, true}, Warned{3, 9, work.TimeLimitReached.Reasonf("why"), true},
+		Submitted{Task: 1, Spec: &spec, Prediction: forecast.Forecast{P50: 1, P90: 2, Typical: 3, Basis: forecast.TenantTask, Samples: 4}, Array: 5, Index: 6, RerunOf: 1, OnEndOf: 2},
+		StartTimeReached{Task: 1}, WebhookFinished{Task: 1, Err: "why"},
+		HoldChanged{Task: 1, On: true, By: "ann"},
+		Checkpointed{Task: 1, Finished: true},
+		ReservationSet{Task: 1, At: 8, Parts: []work.Part{part}, ReclaimVictims: []work.TaskID{2}, OtherVictims: []work.TaskID{3}, Uncertain: true, Since: 7, KeptMilli: 1000, ReviewAt: 10, OpenUntil: 11, Before: 5, Renewed: true, LegacyDue: 9},
+		ScaleOutRequested{Pool: "p", Waiting: 11, GPUs: 4.5},
+		Placed{Task: 1, Epoch: 2, Parts: []work.Part{part}, ResumedFromEpoch: 3, Backfill: state.Backfill{For: 4, Until: 5, Stays: true}, Loan: state.FloorLoan, KeepsLentGPUs: true},
+		FloorSet{Pool: "p", Floor: &work.Floor{GPUs: 2}},
+		SlicesCreated{Owner: o, Devices: []string{"MIG-1"}},
+		Started{Owner: o},
+		Exited{Owner: o, Exit: work.Exit{Code: 137, Signal: "SIGKILL", OOM: true, LostReason: "how"}},
+		StateChanged{Task: 1, State: work.Yielding, Reason: why},
+		LeaseClosing{Task: 1, Epoch: 2, NextState: work.Queued, Reason: why, Interrupted: true},
+		FreeRetry{Owner: o, FailedCommands: 3, RetryAt: 4, Err: "busy"},
+		ProcessStateUnknown{Owner: o, FailedCommands: 3, RetryAt: 4, Err: "no space left on device"},
+		StartProgressed{Task: 7, Epoch: 2, Message: "its image is fetched"},
+		Freed{Owner: o},
+		PodBindingChanged{Owner: o, Part: work.Part{Host: 1, QuotaOnlyMilli: 2000, Bound: true}}, StatusNoted{Task: 7, Status: "CrashLoopBackOff"}, NodeSetChanged{Name: "a", Hosts: []string{"h"}},
+		Renewed{Task: 1, Epoch: 2, Expires: 3},
+		TasksPurged{Tasks: []work.TaskID{1, 2}, OnRequest: true},
+		UtilisationClassified{Task: 1, Utilisation: elastic.Utilisation{Kind: elastic.Idle, Since: 7, Compute: 0.5, MemMiB: 8}},
+		Suspending{Owner: o, Reason: why, Preemptor: 7, By: "ann", IdleSince: 5, LegacyResumes: true}, ClaimChanged{Task: 3, ClaimStatus: ClaimStatus{Ended: true, BlocksJob: true, EmptyGPUs: []int{1}}}, PutAtRisk{Task: 3, Risk: riskBlocked, Text: "cannot start"},
+		Suspended{Owner: o, MemMiB: 9, PinnedToOriginalGPUs: true, CopyRate: 2000},
+		WakeRequested{Task: 1, By: "ann"},
+		Resuming{Owner: o},
+		Resumed{Owner: o},
+		MoveFailed{Task: 1, Move: work.MovePark, Err: "how"},
+		SizeSet{Task: 3, Request: &work.Request{GPUs: 2}, By: "ann"}, RestartPlanned{Task: 3, PlannedRestart: RestartPlan{Move: work.MoveResizeByRestart, At: 9, To: &work.Request{GPUs: 2}, Preemptor: 4, Cost: elastic.ParkCost(1000), Reason: work.Resized.Reasonf("why")}},
+		SpecChanged{Task: 3, Priority: work.Low, MaxRuntime: time.Hour, TTL: time.Minute, By: "ann", RuntimeLimitExempt: true, PriorityGranted: true, Amended: true, Pool: "p", Request: &work.Request{GPUs: 1}, Begin: new(work.Time(9)), Token: new("3f0a"), Prediction: &forecast.Forecast{P90: time.Hour}}, TerminalAttached{Task: 3, Attached: true}, Warned{Task: 3, At: 9, Reason: work.TimeLimitReached.Reasonf("why"), ForBooking: true},
 		Booked{Booking: work.Booking{ID: 1, Tenant: "a", Pool: "p", GPUs: []int{0, 2}, From: 3, To: 4, By: "ann"}},
 		BookingReviewed{ID: 1, ReviewAt: 2, UnusedSince: 3}, BookingEnded{ID: 1, Reason: "why"}, ModelDefinitionSet{Name: "m", Model: json.RawMessage(`{"a":1}`)},
-		RestartCancelled{3, "why"}, Resizing{work.Owner{Task: 3, Epoch: 2}, []work.Slice{{GPU: 1, Mode: gpu.ModeShared, Share: &work.Share{Milli: 500, MemMiB: 100}, Milli: 500}}, work.Resized.Reasonf("why")},
-		Resized{work.Owner{Task: 3, Epoch: 2}},
-		ModeSet{"p", work.Static, "ann", "why", []string{"log"}, "a"}, ShadowDecision{1, work.MovePark, why},
+		RestartCancelled{Task: 3, Reason: "why"}, Resizing{Owner: work.Owner{Task: 3, Epoch: 2}, Slices: []work.Slice{{GPU: 1, Mode: gpu.ModeShared, Share: &work.Share{Milli: 500, MemMiB: 100}, Milli: 500}}, Reason: work.Resized.Reasonf("why")},
+		Resized{Owner: work.Owner{Task: 3, Epoch: 2}},
+		ModeSet{Pool: "p", Mode: work.Static, By: "ann", Reason: "why", Log: []string{"log"}, Tenant: "a"}, ShadowDecision{Task: 1, Move: work.MovePark, Reason: why},
 	}
 }
 
@@ -106,8 +107,8 @@ func TestFactsRoundTrip(t *testing.T) {
 			t.Errorf("TaskOf(%s) = %d, %v", b, TaskOf(f), err)
 		}
 	}
-	if len(kinds) != len(factTypes) {
-		t.Errorf("%d kinds of facts are sampled, there are %d", len(kinds), len(factTypes))
+	if len(kinds) != len(state.FactTypes) {
+		t.Errorf("%d kinds of facts are sampled, there are %d", len(kinds), len(state.FactTypes))
 	}
 }
 

@@ -8,8 +8,8 @@ import (
 	"path/filepath"
 	"testing"
 
+	"github.com/gpupool/gpupool/internal/core/engine/state"
 	"github.com/gpupool/gpupool/internal/core/gpu"
-
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
@@ -76,11 +76,11 @@ func checkAgainstSnapshot(t *testing.T, e *Engine, then []byte, line int) {
 			replayed.Kind = ""
 		}
 	}
-	if estimate, ok := old.taskStore.purgedUntil[anyTenant]; ok { // Format 9 and older did not store it.
+	if estimate, ok := old.taskStore.PurgedUntil[state.AnyTenant]; ok { // Format 9 and older did not store it.
 		if exact := e.PurgedUntil(""); estimate < exact {
 			t.Errorf("line %d: the history seems complete from %d, but a task that ended at %d was purged", line, estimate, exact)
 		}
-		e.taskStore.purgedUntil = old.taskStore.purgedUntil
+		e.taskStore.PurgedUntil = old.taskStore.PurgedUntil
 	}
 	got, err := e.Snapshot()
 	if err != nil {
@@ -102,7 +102,7 @@ func checkAgainstSnapshot(t *testing.T, e *Engine, then []byte, line int) {
 // writeJournal writes short prefixes of random histories that together contain every kind of fact.
 func writeJournal(t *testing.T, name string) {
 	missing := map[string]bool{}
-	for kind := range factTypes {
+	for kind := range state.FactTypes {
 		missing[kind] = true
 	}
 	var all [][]string
@@ -162,7 +162,7 @@ func someFacts(t *testing.T, seed uint64) []string {
 			err = w.step(w.ruleEvent())
 		}
 		if err == nil && len(w.tasks) > 0 && w.terminals.IntN(100) < 5 {
-			err = w.step(SetTerminalAttached{w.tasks[w.terminals.IntN(len(w.tasks))], w.terminals.IntN(2) == 0})
+			err = w.step(SetTerminalAttached{Task: w.tasks[w.terminals.IntN(len(w.tasks))], Attached: w.terminals.IntN(2) == 0})
 		}
 	}
 	if err != nil {

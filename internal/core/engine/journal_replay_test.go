@@ -25,7 +25,7 @@ func TestReplayDropsDeadlines(t *testing.T) {
 				do(SuccessEvent(c, c.GPUIDs))
 			case work.Start:
 				do(SuccessEvent(c, nil))
-				do(ProcessExited{c.Owner, work.Exit{}})
+				do(ProcessExited{Owner: c.Owner, Exit: work.Exit{}})
 			}
 		}
 	}
@@ -36,7 +36,7 @@ func TestReplayDropsDeadlines(t *testing.T) {
 		now = now.Add(time.Minute)
 		do(Submit{work.Spec{Tenant: "t0", Pool: "p", TTL: time.Hour, Request: work.Request{GPUs: 1}, Command: []string{"train"}}})
 	}
-	if leads, follows := len(leads.env.timers.All()), len(follows.env.timers.All()); follows > leads || leads > 200 {
+	if leads, follows := len(leads.env.Timers.All()), len(follows.env.Timers.All()); follows > leads || leads > 200 {
 		t.Errorf("the leader has %d timers, the follower %d", leads, follows)
 	}
 }

@@ -214,7 +214,7 @@ func PlayKindLimits(t *testing.T, installed work.Pool) {
 					})
 				}
 				if task.IsRunning() {
-					got := l.e.env.gpuAt(task.lease.Parts[0].Slices[0].GPU).Model
+					got := l.e.env.GPUAt(task.CurrentLease.Parts[0].Slices[0].GPU).Model
 					l.expect("kind", task.Kind == got, "task %d runs on %s, and says %s", task.ID, got, task.Kind)
 				}
 				if used, limit := task.LimitUsed(l.now), l.rules.limitOn(task.Kind, task.Tenant()); task.Kind != "" && used >= limit {
@@ -259,7 +259,7 @@ func (l *mixedLab) playMaintenance() {
 	l.step(SetTenant{work.Tenant{Name: work.ModelsTenant}})
 	l.try(func() { l.step(SetTenant{work.Tenant{Name: "a", GuaranteeGPUs: 1}}) })
 	floor := l.rng.IntN(2)
-	l.step(SetFloor{"p", &work.Floor{GPUs: floor, Needed: floor, Request: work.Request{GPUs: 1}}})
+	l.step(SetFloor{Pool: "p", Floor: &work.Floor{GPUs: floor, Needed: floor, Request: work.Request{GPUs: 1}}})
 	var worker *Task
 	round := func() {
 		if worker == nil || worker.HasEnded() {

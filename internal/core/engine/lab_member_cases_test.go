@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/gpupool/gpupool/internal/core/engine/state"
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
@@ -114,7 +115,7 @@ func TestParkingLiftsNoRefusal(t *testing.T) {
 		obstruct(l)
 		extend := ChangeSpec{Task: ann.ID, MaxRuntime: new(100 * time.Hour)}
 		l.refuses(extend, want)
-		l.step(Park{ann.ID, "ann"})
+		l.step(Park{Task: ann.ID, By: "ann"})
 		l.refuses(extend, want)
 		extend.Operator = true
 		l.step(extend)
@@ -124,15 +125,15 @@ func TestParkingLiftsNoRefusal(t *testing.T) {
 func TestOnlyALongParkVoidsAReservation(t *testing.T) {
 	l := newMembersLab(t, 1)
 	ann, bob, later := l.start("ann", 1, 0), l.start("bob", 4, 0), l.start("ann", 3, 0)
-	l.step(Park{ann.ID, "ann"})
+	l.step(Park{Task: ann.ID, By: "ann"})
 	consents := work.Spec{Tenant: "eve", Request: work.Request{GPUs: 4}}
 	consents.Requeue = new(true)
 	l.after(0, "running", l.run(consents, time.Minute))
 	l.after(5*time.Minute, "parked queued queued", ann, bob, later)
 	l.wake(ann)
 	l.after(time.Hour, "running queued queued", ann, bob, later)
-	l.step(Park{ann.ID, "ann"})
-	l.after(shortPark, "parked queued running", ann, bob, later)
+	l.step(Park{Task: ann.ID, By: "ann"})
+	l.after(state.ShortPark, "parked queued running", ann, bob, later)
 }
 
 func TestInferenceSweepIsBatchWork(t *testing.T) {

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/gpupool/gpupool/internal/core/engine/state"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 	"github.com/gpupool/gpupool/test/exemptions"
@@ -88,7 +89,9 @@ func (l *lab) act() {
 		l.submitSome()
 	}
 	if l.rng.IntN(100) == 0 {
-		l.try(func() { l.step(Book{"b", "p", 1, l.now.Add(l.minutes(600)), time.Hour, "b", false, ""}) })
+		l.try(func() {
+			l.step(Book{Tenant: "b", Pool: "p", GPUs: 1, From: l.now.Add(l.minutes(600)), Duration: time.Hour, By: "b", Operator: false, Kind: ""})
+		})
 	}
 	for _, t := range l.e.Tasks() {
 		if t.Spec.Class != work.Interactive || t.Lease() == nil {
@@ -99,11 +102,11 @@ func (l *lab) act() {
 			l.step(Cancel{Task: t.ID})
 		case n < 3 && isAway:
 			delete(l.leftAt, t.ID)
-			l.step(SetTerminalAttached{t.ID, true})
-			l.step(Wake{t.ID, "its user"})
+			l.step(SetTerminalAttached{Task: t.ID, Attached: true})
+			l.step(Wake{Task: t.ID, By: "its user"})
 		case n < 20 && !isAway && t.IsRunning():
 			l.leftAt[t.ID] = l.now
-			l.step(SetTerminalAttached{t.ID, false})
+			l.step(SetTerminalAttached{Task: t.ID, Attached: false})
 		}
 	}
 }
@@ -113,7 +116,7 @@ func (l *lab) wait(d time.Duration) {
 	l.pass(l.now.Add(d))
 	var usage Usage
 	for _, lease := range l.e.Leases() {
-		sample := UsageSample{Owner: lease.owner(0), Period: l.now.Sub(max(l.sampledAt, lease.Since)), Compute: 0.95, MemMiB: 1000}
+		sample := UsageSample{Owner: lease.Owner(0), Period: l.now.Sub(max(l.sampledAt, lease.Since)), Compute: 0.95, MemMiB: 1000}
 		if l.leftAt[lease.Task] != 0 {
 			sample.Compute = 0
 		}
@@ -196,7 +199,7 @@ func (l *lab) checkRank() {
 	s.Name = pickOf(l.rng, "", "never run before")
 	limited := s
 	limited.MaxRuntime = pickOf(l.rng, 10*time.Minute, time.Hour, 8*time.Hour)
-	twins := without([]*Task{l.trySubmit(limited, time.Minute), l.trySubmit(s, time.Minute)}, nil)
+	twins := state.Without([]*Task{l.trySubmit(limited, time.Minute), l.trySubmit(s, time.Minute)}, nil)
 	if at := l.e.Positions("p"); len(twins) == 2 && twins[0].IsQueued() && twins[1].IsQueued() {
 		l.expect("rank", at[twins[0].ID] < at[twins[1].ID], "task %d is behind its twin without a limit", twins[0].ID)
 	}
@@ -209,7 +212,7 @@ func (l *lab) checkNoHarm() {
 	mayPreempt := l.settings.PreemptLower || l.settings.Elastic.OnIdle[work.Training] == work.IdlePark
 	for _, tenant := range l.e.Tenants() {
 		mayPreempt = mayPreempt || tenant.GuaranteeGPUs > 0
-		if held := milliToGPUs(l.e.Usage(tenant.Name).Milli); tenant.LimitGPUs > 0 {
+		if held := state.MilliToGPUs(l.e.Usage(tenant.Name).Milli); tenant.LimitGPUs > 0 {
 			l.expect("quota", held <= tenant.LimitGPUs, "tenant %s holds %g GPUs", tenant.Name, held)
 		}
 	}

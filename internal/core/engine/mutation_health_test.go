@@ -12,18 +12,18 @@ import (
 var healthMutations = []mutation{
 	{"the most severe verdict sets GPU health", "a cordon does not reach placement", after(func(e *Engine, f GPUHealthChanged) {
 		if f.Health == gpu.HealthCordoned {
-			e.env.cluster.SetHealth(f.GPU, gpu.HealthOK, "")
+			e.env.Cluster.SetHealth(f.GPU, gpu.HealthOK, "")
 		}
 	}), "its verdicts make it cordoned", true},
 	{"no task is placed on an unschedulable GPU", "placement ignores cordons on submission", func(e *Engine) func(Fact) Fact {
 		return func(f Fact) Fact {
 			for _, x := range e.inventory.SnapshotDevices().GPUs {
-				n, is := x.GPU, e.inventory.Updated(e.env.now, x.GPU, func(*GPUHealthChanged) {})
+				n, is := x.GPU, e.inventory.Updated(e.env.Now, x.GPU, func(*GPUHealthChanged) {})
 				health, why := is.Health, is.Reason
 				if _, looks := f.(Submitted); looks && health == gpu.HealthCordoned {
 					health, why = gpu.HealthOK, ""
 				}
-				e.env.cluster.SetHealth(n, health, why)
+				e.env.Cluster.SetHealth(n, health, why)
 			}
 			return f
 		}
@@ -42,7 +42,7 @@ var healthMutations = []mutation{
 	}), "is being preempted, but none of its GPUs", true},
 	{"a drained GPU has no tasks", "the GPU is marked drained before it is empty", after(func(e *Engine, f GPUHealthChanged) {
 		if f.Health == gpu.HealthDraining {
-			e.env.cluster.SetHealth(f.GPU, gpu.HealthDrained, f.Reason)
+			e.env.Cluster.SetHealth(f.GPU, gpu.HealthDrained, f.Reason)
 		}
 	}), "its verdicts make it draining", true},
 	{"a suspended task can resume", "the task stays on a host with too few GPUs", drop(func(f Fact) bool {
@@ -50,7 +50,7 @@ var healthMutations = []mutation{
 		return ok && strings.Contains(x.Reason.Msg, "too few GPUs remain")
 	}), "is suspended where", true},
 	{"retries stay within the limit", "one retry takes the count over the limit", after(func(e *Engine, f StateChanged) {
-		if t := e.env.tasks[f.Task]; f.Reason.Code == work.Retried && f.State == work.Queued {
+		if t := e.env.Tasks[f.Task]; f.Reason.Code == work.Retried && f.State == work.Queued {
 			t.RetryCount = t.Spec.Retries + 1
 		}
 	}), "was retried", true},
@@ -61,7 +61,7 @@ var healthMutations = []mutation{
 				return f
 			}
 			e.record(f)
-			e.env.tasks[x.Task].GPUFailures += e.env.cfg.AllocRetries
+			e.env.Tasks[x.Task].GPUFailures += e.env.Cfg.AllocRetries
 			return nil
 		}
 	}, "consecutive GPU failures", true},
@@ -88,7 +88,7 @@ var healthMutations = []mutation{
 		}
 	}, "the driver said", true},
 	{"host capacity = free + allocated + reserved", "free memory is wrong after a host update", after(func(e *Engine, f HostInfoReplaced) {
-		e.env.cluster.Hosts[f.Host].FreeMemMiB--
+		e.env.Cluster.Hosts[f.Host].FreeMemMiB--
 	}), "MiB left", true},
 	{"infrastructure errors do not fail a task", "a slice creation error fails the task", func(*Engine) func(Fact) Fact {
 		return func(f Fact) Fact {

@@ -7,6 +7,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/gpupool/gpupool/internal/core/engine/place"
+	"github.com/gpupool/gpupool/internal/core/engine/state"
 	"github.com/gpupool/gpupool/internal/core/recall"
 	"github.com/gpupool/gpupool/internal/core/work"
 )
@@ -41,7 +43,7 @@ var preemptionMutations = []mutation{
 	}, "already has its guaranteed quota", true},
 	{"a victim search is skipped only if it would fail", "host changes do not invalidate the cache", func(e *Engine) func(Fact) Fact {
 		return func(f Fact) Fact {
-			clear(e.passTriggers.hostGenerations)
+			clear(e.passTriggers.HostGenerations)
 			return f
 		}
 	}, "asks nobody, though", true},
@@ -50,12 +52,12 @@ var preemptionMutations = []mutation{
 // checkSkippedSearches checks that a search which the cache of failures skips would indeed find no victims.
 func checkSkippedSearches(e *Engine) error {
 	for _, t := range e.Tasks() {
-		if !t.inQueue {
+		if !t.InQueue {
 			continue
 		}
-		if x := e.preemption.newPreemptor(t); x != nil && x.searchWouldFail() {
-			if room, _ := x.chooseVictims(); slices.ContainsFunc(room.Victims, func(r recall.Victim) bool { return r.Action != alreadyLeaving }) {
-				return fmt.Errorf("task %d asks nobody, though %v may be asked", t.ID, tasksOf(room.Victims))
+		if x := e.preemption.NewPreemptor(t); x != nil && x.SearchWouldFail() {
+			if room, _ := x.ChooseVictims(); slices.ContainsFunc(room.Victims, func(r recall.Victim) bool { return r.Action != state.AlreadyLeaving }) {
+				return fmt.Errorf("task %d asks nobody, though %v may be asked", t.ID, place.TasksOf(room.Victims))
 			}
 		}
 	}
@@ -68,15 +70,15 @@ func withdrawn(p mutator) (Phase, error) {
 	m.ledger = NewHistoryChecker(testConfig())
 	m.setUp(work.Pool{Elastic: work.PoolElastic{OnIdle: map[work.Class]work.IdleAction{work.Interactive: work.IdlePark}}}, 1, 1, work.Tenant{Name: "a"}, work.Tenant{Name: "b"})
 	id := m.submit(work.Spec{Tenant: "a", Class: work.Interactive, Request: work.Request{GPUs: 1}}, time.Hour)
-	o := m.e.env.tasks[id].lease.owner(0)
+	o := m.e.env.Tasks[id].CurrentLease.Owner(0)
 	m.now = m.now.Add(time.Minute)
-	m.take(m.e.Step(m.now, Usage{[]UsageSample{{o, time.Minute, 0, 9000}}}))
+	m.take(m.e.Step(m.now, Usage{[]UsageSample{{Owner: o, Period: time.Minute, Compute: 0, MemMiB: 9000}}}))
 	out := m.e.Step(m.now, Submit{work.Spec{Tenant: "b", Pool: "p", Command: []string{"x"}, Request: work.Request{GPUs: 1}, CheckpointInterval: time.Hour}})
 	waits := out.Task
 	m.take(out)
 	m.take(m.e.Step(m.now, Cancel{Task: waits, By: "ann"}))
 	m.take(m.e.Step(m.now, SuspendDone{Owner: o}))
-	return m.e.env.tasks[id].lease.Parts[0].Phase, m.err
+	return m.e.env.Tasks[id].CurrentLease.Parts[0].Phase, m.err
 }
 
 // TestCancelledPreemptorSparesVictim checks that a victim keeps running if its preemptor is cancelled.
@@ -84,7 +86,7 @@ func TestCancelledPreemptorSparesVictim(t *testing.T) {
 	if phase, err := withdrawn(nil); phase != PhaseResuming || err != nil {
 		t.Errorf("victim phase = %s, error %v; want resuming", phase, err)
 	}
-	forgets := after(func(e *Engine, f Suspending) { e.env.tasks[f.Owner.Task].lease.Preemptor = 0 })
+	forgets := after(func(e *Engine, f Suspending) { e.env.Tasks[f.Owner.Task].CurrentLease.Preemptor = 0 })
 	if _, err := withdrawn(forgets); err == nil || !strings.Contains(err.Error(), "stays suspended for task") {
 		t.Errorf("the mutation was not detected: %v", err)
 	}

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/gpupool/gpupool/internal/core/engine/quota"
+	"github.com/gpupool/gpupool/internal/core/engine/state"
 	"github.com/gpupool/gpupool/internal/core/gpu"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/site/hosttest"
@@ -47,14 +48,14 @@ var mutations = []mutation{
 	{"a lease's slices exist", "slices are freed when the process starts", func(e *Engine) func(Fact) Fact {
 		return func(f Fact) Fact {
 			if s, ok := f.(Started); ok {
-				_, p := e.env.part(s.Owner)
-				e.env.cluster.Free(s.Owner, p.Part)
+				_, p := e.env.Part(s.Owner)
+				e.env.Cluster.Free(s.Owner, p.Part)
 			}
 			return f
 		}
 	}, "the cluster has allocated 0", false},
 	{"a slice belongs to one lease", "an allocated GPU is allocated again", onPlaced(func(e *Engine, f Placed) Placed {
-		for _, g := range e.env.cluster.GPUs {
+		for _, g := range e.env.Cluster.GPUs {
 			for i, s := range f.Parts[0].Slices {
 				if g.Mode == gpu.ModeWhole && s.Mode == gpu.ModeWhole && g.Host == f.Parts[0].Host {
 					f.Parts[0].Slices[i].GPU = g.Number
@@ -67,7 +68,7 @@ var mutations = []mutation{
 	{"every allocation has a lease", "a lease is dropped before its slices are freed", func(e *Engine) func(Fact) Fact {
 		return func(f Fact) Fact {
 			if o, ok := f.(Freed); ok {
-				_, p := e.env.part(o.Owner)
+				_, p := e.env.Part(o.Owner)
 				p.Phase = PhaseFreed
 				return nil
 			}
@@ -75,10 +76,10 @@ var mutations = []mutation{
 		}
 	}, "which has no lease", false},
 	{"tenants share a GPU only by MIG or cross-tenant time-slicing", "a share is placed on another tenant's GPU", onPlaced(func(e *Engine, f Placed) Placed {
-		for _, g := range e.env.cluster.GPUs {
+		for _, g := range e.env.Cluster.GPUs {
 			s := f.Parts[0].Slices
-			if len(s) == 1 && s[0].Mode == gpu.ModeShared && g.Mode == gpu.ModeShared && g.SharingKey != e.env.tasks[f.Task].Spec.Tenant && g.Host == f.Parts[0].Host &&
-				g.AllocatedMilli+s[0].Milli <= 1000 && g.SharesMemMiB+s[0].Share.MemMiB <= e.env.cluster.Geometry(g.Number).Model.MemoryMiB { // it fits
+			if len(s) == 1 && s[0].Mode == gpu.ModeShared && g.Mode == gpu.ModeShared && g.SharingKey != e.env.Tasks[f.Task].Spec.Tenant && g.Host == f.Parts[0].Host &&
+				g.AllocatedMilli+s[0].Milli <= 1000 && g.SharesMemMiB+s[0].Share.MemMiB <= e.env.Cluster.Geometry(g.Number).Model.MemoryMiB { // it fits
 				s[0].GPU = g.Number
 			}
 		}
@@ -88,7 +89,7 @@ var mutations = []mutation{
 		return func(f Fact) Fact {
 			if p, ok := f.(PoolSet); ok && !p.Pool.CrossTenantTimeSlicing {
 				e.record(f)
-				e.env.cluster.SetCrossTenantSharing(p.Pool.Name, true)
+				e.env.Cluster.SetCrossTenantSharing(p.Pool.Name, true)
 				return nil
 			}
 			return f
@@ -98,7 +99,7 @@ var mutations = []mutation{
 		for _, b := range e.bookings.All() {
 			for _, n := range b.GPUs {
 				s := f.Parts[0].Slices
-				if g := e.env.cluster.GPUs[n]; e.env.now > b.From && b.Tenant != e.env.tasks[f.Task].Spec.Tenant && len(s) == 1 && s[0].Mode == gpu.ModeWhole && len(g.Allocations) == 0 && g.Host == f.Parts[0].Host {
+				if g := e.env.Cluster.GPUs[n]; e.env.Now > b.From && b.Tenant != e.env.Tasks[f.Task].Spec.Tenant && len(s) == 1 && s[0].Mode == gpu.ModeWhole && len(g.Allocations) == 0 && g.Host == f.Parts[0].Host {
 					s[0].GPU = n
 				}
 			}
@@ -109,9 +110,9 @@ var mutations = []mutation{
 		return func(f Fact) Fact {
 			switch f.(type) {
 			case Submitted, Freed:
-				e.env.cluster.MaxSharers = 10 // while it looks for a place
+				e.env.Cluster.MaxSharers = 10 // while it looks for a place
 			default:
-				e.env.cluster.MaxSharers = e.env.cfg.MaxSharers
+				e.env.Cluster.MaxSharers = e.env.Cfg.MaxSharers
 			}
 			return f
 		}
@@ -123,8 +124,8 @@ var mutations = []mutation{
 	{"a gang starts all or nothing", "a member starts before the others are ready", func(e *Engine) func(Fact) Fact {
 		return func(f Fact) Fact {
 			if c, ok := f.(SlicesCreated); ok {
-				if _, p := e.env.part(c.Owner); p != nil {
-					p.Phase = PhaseStarting
+				if _, p := e.env.Part(c.Owner); p != nil {
+					p.Phase = state.PhaseStarting
 					return nil
 				}
 			}
@@ -136,8 +137,8 @@ var mutations = []mutation{
 		return func(f Fact) Fact {
 			if b, ok := f.(StateChanged); ok && b.State == work.Queued {
 				e.record(f)
-				t := e.env.tasks[b.Task]
-				e.pools.dequeue(t)
+				t := e.env.Tasks[b.Task]
+				e.pools.Dequeue(t)
 				return nil
 			}
 			return f
@@ -148,7 +149,7 @@ var mutations = []mutation{
 	{"no task runs twice at the same epoch", "the epoch is reused after a requeue", func(e *Engine) func(Fact) Fact {
 		return func(f Fact) Fact {
 			if b, ok := f.(StateChanged); ok && b.State == work.Queued {
-				e.env.tasks[b.Task].Epoch--
+				e.env.Tasks[b.Task].Epoch--
 			}
 			return f
 		}
@@ -165,8 +166,8 @@ var mutations = []mutation{
 	{"a tenant stays within its quota limit", "freed usage is subtracted twice", func(e *Engine) func(Fact) Fact {
 		return func(f Fact) Fact {
 			if o, ok := f.(Freed); ok {
-				_, p := e.env.part(o.Owner)
-				e.quota.AddUsage(e.env.tasks[o.Owner.Task].Spec.Tenant, quota.Usage{Milli: -p.Milli()})
+				_, p := e.env.Part(o.Owner)
+				e.quota.AddUsage(e.env.Tasks[o.Owner.Task].Spec.Tenant, quota.Usage{Milli: -p.Milli()})
 			}
 			return f
 		}
@@ -192,7 +193,7 @@ var mutations = []mutation{
 	{"replaying the journal gives the same state", "something is changed without a fact", func(e *Engine) func(Fact) Fact {
 		return func(f Fact) Fact {
 			if c, ok := f.(SlicesCreated); ok {
-				e.env.tasks[c.Owner.Task].AllocFailures++
+				e.env.Tasks[c.Owner.Task].AllocFailures++
 			}
 			return f
 		}
@@ -200,7 +201,7 @@ var mutations = []mutation{
 	{"replaying the journal gives the same state", "a deadline is not set", func(e *Engine) func(Fact) Fact {
 		return func(f Fact) Fact {
 			if r, ok := f.(FreeRetry); ok {
-				_, p := e.env.part(r.Owner)
+				_, p := e.env.Part(r.Owner)
 				p.FailedCommands = r.FailedCommands
 				p.RetryAt = r.RetryAt
 				p.LastError = r.Err
@@ -215,8 +216,8 @@ var mutations = []mutation{
 				return f
 			}
 			e.record(f)
-			for _, p := range e.pools.byName {
-				p.needsPass = false
+			for _, p := range e.pools.ByName {
+				p.NeedsPass = false
 			}
 			return nil
 		}

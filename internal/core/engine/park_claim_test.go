@@ -30,8 +30,8 @@ func newClaimLab(t *testing.T, gpus int, maxIdle time.Duration, s work.Spec) cla
 func (l claimLab) park(s work.Spec) *Task {
 	s.Tenant, s.Class = "eve", work.Interactive
 	t := l.run(s, 1000*time.Hour)
-	l.step(SetTerminalAttached{t.ID, false})
-	l.step(Park{t.ID, "eve"})
+	l.step(SetTerminalAttached{Task: t.ID, Attached: false})
+	l.step(Park{Task: t.ID, By: "eve"})
 	return t
 }
 
@@ -42,7 +42,7 @@ func (l claimLab) run(s work.Spec, runs time.Duration) *Task {
 
 func (l claimLab) job(runs time.Duration) *Task { return l.run(work.Spec{Tenant: "ann"}, runs) }
 
-func (l claimLab) wake(t *Task) { l.step(Wake{t.ID, "eve"}) }
+func (l claimLab) wake(t *Task) { l.step(Wake{Task: t.ID, By: "eve"}) }
 
 // after lets time pass, and then checks the states of some tasks.
 func (l claimLab) after(d time.Duration, want string, tasks ...*Task) {
@@ -125,7 +125,7 @@ func TestWakesWithoutAClaimPassATaskOnce(t *testing.T) {
 	l.wake(l.parked)
 	l.after(time.Minute, "parked", l.parked) // The second one still has its claim.
 	l.after(time.Hour, "running", l.parked)
-	l.step(Park{l.parked.ID, "eve"})
+	l.step(Park{Task: l.parked.ID, By: "eve"})
 	l.after(time.Hour, "parked parked", l.parked, second)
 
 	l.job(time.Hour)
@@ -161,7 +161,7 @@ func TestWakeGoesBeforeItsTenantsSweep(t *testing.T) {
 func TestExpectedStartIsTheEndOfTheClaim(t *testing.T) {
 	l := newClaimLab(t, 1, time.Hour, shell(""))
 	job := l.job(time.Hour)
-	if got, want := l.e.estimator.estimateStarts("p")[job.ID].Likely, l.now.Add(time.Hour); got != want {
+	if got, want := l.e.estimator.EstimateStarts("p")[job.ID].Likely, l.now.Add(time.Hour); got != want {
 		t.Errorf("it is expected at %s, want %s", got.Text(), want.Text())
 	}
 }
@@ -193,7 +193,7 @@ func TestWakeDoesNotYieldToItsOwnVictim(t *testing.T) {
 	passed := l.run(work.Spec{Tenant: "ann", Elastic: work.Elastic{Requeue: new(true)}}, 10*time.Hour)
 	l.wake(l.parked)
 	l.after(time.Hour, "running queued", l.parked, passed)
-	l.step(Park{l.parked.ID, "eve"})
+	l.step(Park{Task: l.parked.ID, By: "eve"})
 	l.after(2*time.Hour, "parked running", l.parked, passed)
 	l.wake(l.parked)
 	l.after(time.Minute, "running queued", l.parked, passed)
@@ -209,7 +209,7 @@ func TestClaimEndsOnTimeAfterARestart(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	e, err := Restore(l.e.env.cfg, state)
+	e, err := Restore(l.e.env.Cfg, state)
 	if err != nil {
 		t.Fatal(err)
 	}

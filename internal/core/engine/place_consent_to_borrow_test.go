@@ -12,7 +12,7 @@ func agreeing() work.Spec { return work.Spec{Elastic: work.Elastic{Requeue: new(
 
 func (l floorLab) parkedNotebook() *Task {
 	notebook := l.job(1, work.Spec{Tenant: "b", Class: work.Interactive, Elastic: work.Elastic{OnIdle: work.IdlePark}})
-	l.step(Park{notebook.ID, "b"})
+	l.step(Park{Task: notebook.ID, By: "b"})
 	return notebook
 }
 
@@ -26,7 +26,7 @@ func TestPoolDefaultYieldsToTheUsersWord(t *testing.T) {
 	}
 	silent := l.job(1, work.Spec{})
 	l.expect(work.Queued, silent)
-	pool := l.e.pools.all[0].Pool
+	pool := l.e.pools.All[0].Pool
 	pool.RequeueByDefault = true
 	l.step(SetPools{[]work.Pool{pool}})
 	l.expect(work.StateRunning, silent)
@@ -37,7 +37,7 @@ func TestTaskWithinItsGuaranteeKeepsAParkedTasksGPU(t *testing.T) {
 	l := newFloorLab(t, 1, work.Floor{}, work.Tenant{Name: "c", GuaranteeGPUs: 1})
 	notebook := l.parkedNotebook()
 	job := l.job(1, work.Spec{Tenant: "c"})
-	l.step(Wake{notebook.ID, "b"})
+	l.step(Wake{Task: notebook.ID, By: "b"})
 	l.pass(l.now.Add(time.Hour))
 	if !job.IsRunning() || job.PreemptionCount > 0 || strings.Contains(l.e.DescribeBorrowing(job), "parked") {
 		t.Errorf("it is %s, was preempted %d times, and is told %q", job.State, job.PreemptionCount, l.e.DescribeBorrowing(job))
@@ -67,14 +67,14 @@ func TestBorrowerOfAnEarlierReleaseKeepsItsTerms(t *testing.T) {
 	borrower := l.job(1, agreeing())
 	borrower.Spec = new(*borrower.Spec)
 	borrower.Spec.Requeue = nil
-	l.step(Wake{notebook.ID, "b"})
+	l.step(Wake{Task: notebook.ID, By: "b"})
 	l.expect(work.StateRunning, notebook)
 }
 
 func TestBookingNeedsConsentInItsLastDay(t *testing.T) {
 	for ahead, want := range map[time.Duration]work.State{25 * time.Hour: work.StateRunning, 23 * time.Hour: work.Queued} {
 		l := newFloorLab(t, 1, work.Floor{})
-		l.step(Book{"b", "p", 1, l.now.Add(ahead), time.Hour, "b", false, ""})
+		l.step(Book{Tenant: "b", Pool: "p", GPUs: 1, From: l.now.Add(ahead), Duration: time.Hour, By: "b", Operator: false, Kind: ""})
 		l.expect(want, l.job(1, work.Spec{}))
 	}
 }
@@ -88,7 +88,9 @@ func TestOptionsStartTheTask(t *testing.T) {
 	}{
 		{"behind a time limit", func(l floorLab) { l.job(1, work.Spec{MaxRuntime: 3 * time.Hour}); l.job(2, work.Spec{Tenant: "b"}) }, 179 * time.Minute},
 		{"behind no limit", func(l floorLab) { l.job(1, work.Spec{}); l.job(2, work.Spec{Tenant: "b"}) }, time.Hour},
-		{"before a booking", func(l floorLab) { l.step(Book{"b", "p", 2, l.now.Add(2 * time.Hour), time.Hour, "b", false, ""}) }, 118 * time.Minute},
+		{"before a booking", func(l floorLab) {
+			l.step(Book{Tenant: "b", Pool: "p", GPUs: 2, From: l.now.Add(2 * time.Hour), Duration: time.Hour, By: "b", Operator: false, Kind: ""})
+		}, 118 * time.Minute},
 		{"beside a parked task", func(l floorLab) { l.job(1, work.Spec{}); l.parkedNotebook() }, 0},
 	} {
 		want, followed := "; submitted again with --requeue, it would start now", []work.Spec{agreeing()}
@@ -128,7 +130,7 @@ func TestBorrowerDoesNotHideTheLatestStart(t *testing.T) {
 	l.job(1, work.Spec{MaxRuntime: time.Hour})
 	first := l.job(2, work.Spec{Tenant: "b"})
 	l.expect(work.StateRunning, l.job(1, agreeing()))
-	if wait := l.e.estimator.estimateStarts(first.pool.Name)[first.ID].AtLatest.Sub(l.now); wait < time.Hour || wait > 65*time.Minute {
+	if wait := l.e.estimator.EstimateStarts(first.Pool.Name)[first.ID].AtLatest.Sub(l.now); wait < time.Hour || wait > 65*time.Minute {
 		t.Errorf("it starts in %s at the latest; want just over an hour", wait)
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/gpupool/gpupool/internal/core/engine/state"
 	"github.com/gpupool/gpupool/internal/core/gpu"
 	"github.com/gpupool/gpupool/internal/core/recall"
 	"github.com/gpupool/gpupool/internal/core/work"
@@ -14,20 +15,20 @@ import (
 
 // checkNoMissedPreemption detects missed wakeups: no queued task may be able to preempt without having done so.
 func checkNoMissedPreemption(e *Engine) error {
-	for _, p := range e.pools.all {
-		lifted := e.env.suspendReservations(slices.DeleteFunc(slices.Clone(p.Reservations), (*Reservation).preempts))
-		for l := range p.queue.AllSubQueues() { // map order is irrelevant: any violation may be reported
-			t := e.env.tasks[l.First().ID]
-			x := e.preemption.newPreemptor(t)
-			if x == nil || !x.withinGuarantee || x.woken && e.env.now < t.nextPreemptAt || e.placer.whyBlocked(t).Code != "" {
+	for _, p := range e.pools.All {
+		lifted := e.env.SuspendReservations(slices.DeleteFunc(slices.Clone(p.Reservations), (*Reservation).Preempts))
+		for l := range p.Queue.AllSubQueues() { // map order is irrelevant: any violation may be reported
+			t := e.env.Tasks[l.First().ID]
+			x := e.preemption.NewPreemptor(t)
+			if x == nil || !x.WithinGuarantee || x.Woken && e.env.Now < t.NextPreemptAt || e.placer.WhyBlocked(t).Code != "" {
 				continue
 			}
-			room, _ := x.chooseVictims()
-			if slices.ContainsFunc(room.Victims, func(r recall.Victim) bool { return r.Action != alreadyLeaving }) {
+			room, _ := x.ChooseVictims()
+			if slices.ContainsFunc(room.Victims, func(r recall.Victim) bool { return r.Action != state.AlreadyLeaving }) {
 				return fmt.Errorf("task %d is within its tenant's guarantee, and nobody asked %v to yield", t.ID, room.Victims)
 			}
 		}
-		e.env.reinstateReservations(p, lifted)
+		e.env.ReinstateReservations(p, lifted)
 	}
 	return nil
 }
@@ -52,7 +53,7 @@ func rights(seed uint64, p mutator) error {
 	}
 	for range 60 {
 		m.pass(m.now.Add(time.Duration(m.rng.IntN(20)) * time.Minute))
-		if m.e.pools.byName["p"].waiting+m.e.pools.byName["q"].waiting+m.e.pools.byName["r"].waiting < 12 {
+		if m.e.pools.ByName["p"].Waiting+m.e.pools.ByName["q"].Waiting+m.e.pools.ByName["r"].Waiting < 12 {
 			m.submit(work.Spec{Tenant: pickOf(m.rng, "a", "b", "c", "d"), Pool: pickOf(m.rng, pools...), Request: work.Request{GPUs: 1}}, time.Duration(1+m.rng.IntN(120))*time.Minute)
 		}
 		if m.err == nil {
@@ -70,15 +71,15 @@ func TestGuaranteeInAllPools(t *testing.T) {
 			if !ok {
 				return f
 			}
-			_, part := e.env.part(s.Owner)
-			here := e.env.cluster.Hosts[part.Host].Pool
-			full := map[*pool]bool{}
-			for _, p := range e.pools.all {
-				full[p] = p.needsPass
+			_, part := e.env.Part(s.Owner)
+			here := e.env.Cluster.Hosts[part.Host].Pool
+			full := map[*state.Pool]bool{}
+			for _, p := range e.pools.All {
+				full[p] = p.NeedsPass
 			}
 			e.record(f)
-			for _, p := range e.pools.all {
-				p.needsPass = full[p] || p.Name == here
+			for _, p := range e.pools.All {
+				p.NeedsPass = full[p] || p.Name == here
 			}
 			return nil
 		}

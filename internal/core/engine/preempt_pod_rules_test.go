@@ -34,9 +34,9 @@ func TestPreemptionMustHelp(t *testing.T) {
 				l.pass(l.now.Add(11 * time.Minute))
 			}
 			victims := func() ids {
-				return slices.DeleteFunc(ids{own, older, newer}, func(id work.TaskID) bool { return l.e.env.tasks[id].IsRunning() })
+				return slices.DeleteFunc(ids{own, older, newer}, func(id work.TaskID) bool { return l.e.env.Tasks[id].IsRunning() })
 			}
-			hosts := map[string]work.HostRule{l.e.env.hostAt(0).Info.Name: c.rule}
+			hosts := map[string]work.HostRule{l.e.env.HostAt(0).Info.Name: c.rule}
 			l.step(SetPodRules{map[string]work.PodRules{"w": {Ports: []string{"80"}, Hosts: hosts}}})
 			for range c.tasks {
 				l.job(1, work.Spec{Tenant: "b", AdoptedWorkload: "w", Request: work.Request{Members: c.members}})
@@ -55,7 +55,7 @@ func TestPreemptionMustHelp(t *testing.T) {
 func TestGangWithAFinishedPodIsPreempted(t *testing.T) {
 	l := newFloorLab(t, 2, work.Floor{}, work.Tenant{Name: "b", GuaranteeGPUs: 2})
 	gang := l.job(1, work.Spec{AdoptedWorkload: "w", Request: work.Request{Members: 2}})
-	l.step(ProcessExited{Owner: gang.lease.owner(0)})
+	l.step(ProcessExited{Owner: gang.CurrentLease.Owner(0)})
 	owner := l.job(2, work.Spec{Tenant: "b"})
 	l.pass(l.now.Add(11 * time.Minute))
 	l.expect(work.StateRunning, owner)

@@ -62,11 +62,11 @@ func (w *world) batchStep() error {
 // checkNothingOverdue verifies what must hold at the end of every Step: start times that have come
 // and on-end commands that are due have been acted on.
 func checkNothingOverdue(e *Engine) error {
-	for _, t := range e.env.tasks { // map order is irrelevant: any violation may be reported
+	for _, t := range e.env.Tasks { // map order is irrelevant: any violation may be reported
 		if t.OnEndPending() {
 			return fmt.Errorf("task %d has ended, and its on-end command was not submitted", t.ID)
 		}
-		if t.State == work.Queued && t.Deferred && t.Spec.Begin <= e.env.now {
+		if t.State == work.Queued && t.Deferred && t.Spec.Begin <= e.env.Now {
 			return fmt.Errorf("task %d is still deferred after its start time", t.ID)
 		}
 	}
@@ -90,22 +90,22 @@ func TestBatchMutations(t *testing.T) {
 	t.Parallel()
 	for _, x := range []mutation{
 		{bug: "the start time is ignored", want: "before its start time", mutator: after(func(e *Engine, f Submitted) {
-			if t := e.env.tasks[f.Task]; t.Deferred {
-				e.taskStore.apply(StartTimeReached{t.ID})
+			if t := e.env.Tasks[f.Task]; t.Deferred {
+				e.taskStore.Apply(StartTimeReached{Task: t.ID})
 			}
 		})},
 		{bug: "the start time never comes", want: "still deferred", mutator: after(func(e *Engine, f StartTimeReached) {
-			t := e.env.tasks[f.Task]
+			t := e.env.Tasks[f.Task]
 			t.Deferred = true
-			e.pools.withdraw(t)
+			e.pools.Withdraw(t)
 		})},
-		{bug: "an on-end command is lost", want: "was not submitted", mutator: after(func(e *Engine, _ StateChanged) { e.taskStore.onEndDue.reset() })},
+		{bug: "an on-end command is lost", want: "was not submitted", mutator: after(func(e *Engine, _ StateChanged) { e.taskStore.OnEndDue.Reset() })},
 		{bug: "an on-end command runs twice", want: "submitted twice", mutator: after(func(e *Engine, f Submitted) {
-			if t := e.env.tasks[f.OnEndOf]; t != nil && e.env.tasks[f.Task-1].OnEndOf != t.ID {
-				e.step.emit(Submitted{Task: f.Task + 1, Spec: f.Spec, OnEndOf: t.ID})
+			if t := e.env.Tasks[f.OnEndOf]; t != nil && e.env.Tasks[f.Task-1].OnEndOf != t.ID {
+				e.step.Emit(Submitted{Task: f.Task + 1, Spec: f.Spec, OnEndOf: t.ID})
 			}
 		})},
-		{bug: "a webhook is lost", want: "its webhook is listed as pending: false", mutator: after(func(e *Engine, f StateChanged) { delete(e.taskStore.webhooks, f.Task) })},
+		{bug: "a webhook is lost", want: "its webhook is listed as pending: false", mutator: after(func(e *Engine, f StateChanged) { delete(e.taskStore.Webhooks, f.Task) })},
 	} {
 		caught := false
 		for seed := uint64(0); seed < 100 && !caught; seed++ {

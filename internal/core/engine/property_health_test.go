@@ -11,14 +11,14 @@ import (
 // healthEvent draws an operator's or a driver's verdict on a GPU, or a program's fault.
 func (w *world) healthEvent() Event {
 	host := w.hosts[w.health.IntN(len(w.hosts))]
-	g := w.e.env.cluster.GPUByID(host.GPUs[w.health.IntN(len(host.GPUs))].ID)
+	g := w.e.env.Cluster.GPUByID(host.GPUs[w.health.IntN(len(host.GPUs))].ID)
 	if g == nil {
 		return nil // its host has not been seen yet
 	}
 	switch n := w.health.IntN(10); {
 	case n < 4:
 		do := []gpu.Verdict{gpu.VerdictNone, gpu.VerdictNone, gpu.VerdictNone, gpu.VerdictCordon, gpu.VerdictDrain, gpu.VerdictBroken}[w.health.IntN(6)]
-		return SetGPUVerdict{g.Number, do, []string{"", "a fan", "a cable"}[w.health.IntN(3)], "ann"}
+		return SetGPUVerdict{GPU: g.Number, Action: do, Reason: []string{"", "a fan", "a cable"}[w.health.IntN(3)], By: "ann"}
 	case n < 7:
 		v := Verdict{GPUID: g.ID, Action: []gpu.Verdict{gpu.VerdictCordon, gpu.VerdictDrain}[w.health.IntN(2)], Reason: "XID 48", Remedy: "a reset"}
 		if _, ails := w.driverVerdicts[g.ID]; ails {
@@ -40,7 +40,7 @@ func (w *world) healthEvent() Event {
 		case 0:
 			w.sharing = []string{"", gpu.SharingMPS}[w.health.IntN(2)]
 		case 1:
-			return RemoveHost{w.hosts[n].Name, "ann"}
+			return RemoveHost{Host: w.hosts[n].Name, By: "ann"}
 		default:
 			w.refit(&w.hosts[n])
 		}
@@ -76,7 +76,7 @@ type verdictPair struct{ operator, driver VerdictRecord }
 func (w *world) said() map[string]verdictPair {
 	out := map[string]verdictPair{}
 	for _, x := range w.e.inventory.SnapshotDevices().GPUs {
-		out[w.e.env.cluster.GPUs[x.GPU].ID] = w.wordOn(x.GPU)
+		out[w.e.env.Cluster.GPUs[x.GPU].ID] = w.wordOn(x.GPU)
 	}
 	return out
 }

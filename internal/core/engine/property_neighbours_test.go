@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/gpupool/gpupool/internal/core/engine/state"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 )
@@ -112,12 +113,14 @@ func (n *neighbourhood) misbehave() {
 		n.try(func() { n.step(ChangeSpec{Task: some(), MaxRuntime: new(pickOf(n.rng, 0, 48*time.Hour)), By: "them"}) })
 	case what == 7 && n.booking:
 		n.try(func() {
-			n.step(Book{pickOf(n.rng, "b", "c", "d"), "p", 1 + n.rng.IntN(8), n.now.Add(n.minutes(150) - time.Minute), n.minutes(120), "them", false, ""})
+			n.step(Book{Tenant: pickOf(n.rng, "b", "c", "d"), Pool: "p", GPUs: 1 + n.rng.IntN(8), From: n.now.Add(n.minutes(150) - time.Minute), Duration: n.minutes(120), By: "them", Operator: false, Kind: ""})
 		})
 	case what == 8:
-		n.try(func() { n.step(pickOf[Event](n.rng, Cancel{Task: some(), By: "them"}, Requeue{some(), "them"})) })
+		n.try(func() {
+			n.step(pickOf[Event](n.rng, Cancel{Task: some(), By: "them"}, Requeue{Task: some(), By: "them"}))
+		})
 	case n.parking:
-		n.try(func() { n.step(pickOf[Event](n.rng, Park{some(), "them"}, Wake{some(), "them"})) })
+		n.try(func() { n.step(pickOf[Event](n.rng, Park{Task: some(), By: "them"}, Wake{Task: some(), By: "them"})) })
 	}
 }
 
@@ -137,11 +140,11 @@ func playGuarantee(seed uint64, p mutator) (waited int, err error) {
 		n.misbehave()
 		n.pass(n.now.Add(time.Duration(n.rng.IntN(180)) * time.Second))
 		mine = slices.DeleteFunc(mine, func(id work.TaskID) bool {
-			return n.e.env.tasks[id].State.Terminal() && !n.e.env.tasks[id].HoldsResources()
+			return n.e.env.Tasks[id].State.Terminal() && !n.e.env.Tasks[id].HoldsResources()
 		})
 		left := guarantee
 		for _, id := range mine {
-			t := n.e.env.tasks[id]
+			t := n.e.env.Tasks[id]
 			left -= t.Spec.Request.GPUs
 			if t.State == work.Queued && n.now.Sub(t.QueuedAt) > testMinRuntime+restartNotice+testGrace {
 				return 0, n.late(id, "though it is within its guarantee")
@@ -177,7 +180,7 @@ func playReservation(seed uint64, p mutator) (preempted int, err error) {
 	n.e.Follow(func(f Fact) {
 		if given != nil {
 			given.holders = slices.DeleteFunc(given.holders, func(id work.TaskID) bool {
-				gone := !n.e.env.tasks[id].HoldsResources()
+				gone := !n.e.env.Tasks[id].HoldsResources()
 				if gone {
 					given.at = max(given.at, n.now)
 				}
@@ -197,18 +200,18 @@ func playReservation(seed uint64, p mutator) (preempted int, err error) {
 	})
 	var mine work.TaskID
 	for range 200 {
-		if n.e.pools.all[0].waiting < 6 || n.rng.IntN(4) == 0 {
+		if n.e.pools.All[0].Waiting < 6 || n.rng.IntN(4) == 0 {
 			n.misbehave()
 		}
 		n.pass(n.now.Add(time.Duration(n.rng.IntN(120)) * time.Second))
-		if t := n.e.env.tasks[mine]; n.err == nil && (t == nil || t.State.Terminal()) {
+		if t := n.e.env.Tasks[mine]; n.err == nil && (t == nil || t.State.Terminal()) {
 			mine = n.submit(work.Spec{Tenant: "a", TTL: 20 * time.Minute, TTLIsPoolDefault: true, Request: work.Request{GPUs: 2 + n.rng.IntN(5)}}, n.minutes(5))
 		}
 		switch {
 		case given == nil:
 		case n.started[given.task] != 0:
 			given = nil
-		case n.e.env.tasks[given.task].State == work.Expired:
+		case n.e.env.Tasks[given.task].State == work.Expired:
 			return 0, n.late(given.task, "and has expired with a reservation")
 		case len(given.holders) == 0 && n.now > given.at.Add(restartNotice+testGrace):
 			return 0, n.late(given.task, fmt.Sprintf("%s beyond its reservation", n.now.Sub(given.at)))
@@ -221,17 +224,17 @@ func playReservation(seed uint64, p mutator) (preempted int, err error) {
 // noteReservation returns the promise that holds after a fact. TestQueueRule checks who may take a reservation away.
 func (n *neighbourhood) noteReservation(given *promise, f ReservationSet) *promise {
 	switch {
-	case n.e.env.tasks[f.Task].Spec.Tenant != "a" || len(f.ReclaimVictims)+len(f.OtherVictims) > 0:
+	case n.e.env.Tasks[f.Task].Spec.Tenant != "a" || len(f.ReclaimVictims)+len(f.OtherVictims) > 0:
 		return given
-	case len(gpusOf(f.Parts)) < n.e.env.tasks[f.Task].Spec.Request.GPUs:
+	case len(state.GPUsOf(f.Parts)) < n.e.env.Tasks[f.Task].Spec.Request.GPUs:
 		return nil
 	case f.Renewed && given != nil && given.task == f.Task:
 		return given
 	}
 	given = &promise{task: f.Task, at: n.now}
-	for _, g := range gpusOf(f.Parts) {
-		for _, l := range n.e.env.leasesOnGPU(g) {
-			given.expect(l.task, l.task.Backfill)
+	for _, g := range state.GPUsOf(f.Parts) {
+		for _, l := range n.e.env.LeasesOnGPU(g) {
+			given.expect(l.OwningTask, l.OwningTask.Backfill)
 		}
 	}
 	return given
@@ -240,12 +243,12 @@ func (n *neighbourhood) noteReservation(given *promise, f ReservationSet) *promi
 // noteStart adds the tasks that may start on reserved GPUs to a promise: backfilled ones, and those that wake.
 func (n *neighbourhood) noteStart(given *promise, f Placed) {
 	if given != nil && (f.Backfill.For == given.task || f.ResumedFromEpoch != 0) {
-		given.expect(n.e.env.tasks[f.Task], f.Backfill)
+		given.expect(n.e.env.Tasks[f.Task], f.Backfill)
 	}
 }
 
 // expect notes a task in the way. One that backfilled is due at a time, unless only its earlier runs let it start.
-func (p *promise) expect(t *Task, b Backfill) {
+func (p *promise) expect(t *Task, b state.Backfill) {
 	if b.For == p.task && (!b.Stays || t.Spec.MaxRuntime > 0) {
 		p.at = max(p.at, b.Until)
 	} else {
@@ -256,7 +259,7 @@ func (p *promise) expect(t *Task, b Backfill) {
 // endOverdueHolder keeps a history from being all waiting for tasks that run for days.
 func (n *neighbourhood) endOverdueHolder(given *promise) {
 	for _, l := range n.e.Leases() {
-		if l.task.Backfill.For == 0 && n.now.Sub(l.Since) > 40*time.Minute && (given == nil || slices.Contains(given.holders, l.Task)) {
+		if l.OwningTask.Backfill.For == 0 && n.now.Sub(l.Since) > 40*time.Minute && (given == nil || slices.Contains(given.holders, l.Task)) {
 			n.try(func() { n.step(Cancel{Task: l.Task, By: "them"}) })
 			return
 		}
@@ -300,15 +303,15 @@ func TestGuaranteeHoldsAgainstGreedyNeighbours(t *testing.T) {
 	t.Parallel()
 	checkPromise(t, playGuarantee, map[string]mutator{
 		"borrowers become non-preemptible": after(func(e *Engine, f Placed) {
-			if task := e.env.tasks[f.Task]; task.Spec.Tenant == "c" {
+			if task := e.env.Tasks[f.Task]; task.Spec.Tenant == "c" {
 				task.Spec = new(*task.Spec)
 				task.Spec.NoPreempt = true
 			}
 		}),
 		"every start of a neighbour delays the next search for victims": after(func(e *Engine, _ StateChanged) {
-			for _, task := range e.env.tasks { // map order is irrelevant: the iterations are independent
+			for _, task := range e.env.Tasks { // map order is irrelevant: the iterations are independent
 				if task.Spec.Tenant == "a" && task.State == work.Queued {
-					task.nextPreemptAt = e.env.now.Add(testMinRuntime)
+					task.NextPreemptAt = e.env.Now.Add(testMinRuntime)
 				}
 			}
 		}),
@@ -326,9 +329,9 @@ func TestBookingNearsWhileVictimsLeave(t *testing.T) {
 func TestReservationHoldsAgainstGreedyNeighbours(t *testing.T) {
 	t.Parallel()
 	checkPromise(t, playReservation, map[string]mutator{
-		"backfilled tasks are not marked": after(func(e *Engine, f Placed) { e.env.tasks[f.Task].Backfill = Backfill{} }),
+		"backfilled tasks are not marked": after(func(e *Engine, f Placed) { e.env.Tasks[f.Task].Backfill = state.Backfill{} }),
 		"backfilled tasks may stay an hour longer": after(func(e *Engine, f Placed) {
-			e.env.tasks[f.Task].Backfill.Until += work.Time(time.Hour) * work.Time(min(f.Backfill.For, 1))
+			e.env.Tasks[f.Task].Backfill.Until += work.Time(time.Hour) * work.Time(min(f.Backfill.For, 1))
 		}),
 	}, "beyond its reservation")
 }

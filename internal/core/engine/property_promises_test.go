@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/gpupool/gpupool/internal/core/engine/state"
 	"github.com/gpupool/gpupool/internal/core/gpu"
 	"github.com/gpupool/gpupool/internal/core/queue"
 	"github.com/gpupool/gpupool/internal/core/work"
@@ -59,14 +60,14 @@ func (m *harness) step(ev Event) work.TaskID {
 		next := SuccessEvent(c, c.GPUIDs)
 		switch c.Action {
 		case work.Start:
-			m.ends[c.Owner] = never
+			m.ends[c.Owner] = state.Never
 		case work.Stop:
 			if m.slowStops {
 				m.ends[c.Owner] = min(cmp.Or(m.ends[c.Owner], m.now), m.now.Add(c.Grace))
 				continue
 			}
 			delete(m.ends, c.Owner)
-			next = ProcessExited{c.Owner, work.Exit{Code: 143, Signal: "SIGTERM"}}
+			next = ProcessExited{Owner: c.Owner, Exit: work.Exit{Code: 143, Signal: "SIGTERM"}}
 		}
 		if next == nil {
 			continue
@@ -82,8 +83,8 @@ func (m *harness) take(out Output) []work.Command {
 			if _, again := m.started[b.Task]; !again {
 				m.started[b.Task] = m.now
 			}
-			for i := range m.e.env.tasks[b.Task].lease.Parts {
-				m.ends[m.e.env.tasks[b.Task].lease.owner(i)] = m.now.Add(m.runs[b.Task])
+			for i := range m.e.env.Tasks[b.Task].CurrentLease.Parts {
+				m.ends[m.e.env.Tasks[b.Task].CurrentLease.Owner(i)] = m.now.Add(m.runs[b.Task])
 			}
 		}
 	}
@@ -123,7 +124,7 @@ func (m *harness) pass(until work.Time) {
 			return
 		}
 		delete(m.ends, owner)
-		m.step(ProcessExited{owner, work.Exit{}})
+		m.step(ProcessExited{Owner: owner, Exit: work.Exit{}})
 	}
 }
 
@@ -166,7 +167,7 @@ func starving(seed uint64, rules Rules) error {
 		m.submit(s, runs)
 	}
 	busy := func() {
-		for m.e.pools.byName["p"].waiting < 12 {
+		for m.e.pools.ByName["p"].Waiting < 12 {
 			stream()
 		}
 	}
@@ -232,12 +233,12 @@ func playQuota(seed uint64, perHour int, p mutator) error {
 	own["c"] = m.rng.IntN(gpus - mine - own["b"] + 1)
 	m.setUp(work.Pool{MinRuntime: 10 * time.Minute, PreemptPerHour: perHour}, 2, gpus/2, work.Tenant{Name: "a", GuaranteeGPUs: float64(mine)},
 		work.Tenant{Name: "b", GuaranteeGPUs: float64(own["b"])}, work.Tenant{Name: "c", GuaranteeGPUs: float64(own["c"])}, work.Tenant{Name: "d"})
-	for m.e.env.cluster.FreeGPUs("p") > 0 {
+	for m.e.env.Cluster.FreeGPUs("p") > 0 {
 		if m.rng.IntN(3) == 0 { // Tenant d has no guarantee, and also requests fractions.
-			m.submit(work.Spec{Tenant: "d", Priority: work.Priority(m.rng.IntN(3)), Request: pickOf(m.rng, work.Request{Milli: 143}, work.Request{Profile: "3g.40gb"}, work.Request{GPUs: 1})}, never.Sub(m.now))
+			m.submit(work.Spec{Tenant: "d", Priority: work.Priority(m.rng.IntN(3)), Request: pickOf(m.rng, work.Request{Milli: 143}, work.Request{Profile: "3g.40gb"}, work.Request{GPUs: 1})}, state.Never.Sub(m.now))
 			continue
 		}
-		m.submit(work.Spec{Tenant: pickOf(m.rng, "b", "c"), Priority: work.Priority(m.rng.IntN(3)), Request: work.Request{GPUs: 1}, CheckpointInterval: pickOf(m.rng, 0, time.Minute)}, never.Sub(m.now))
+		m.submit(work.Spec{Tenant: pickOf(m.rng, "b", "c"), Priority: work.Priority(m.rng.IntN(3)), Request: work.Request{GPUs: 1}, CheckpointInterval: pickOf(m.rng, 0, time.Minute)}, state.Never.Sub(m.now))
 	}
 	m.pass(m.now.Add(10*time.Minute + time.Second))
 	had := map[string]int{"b": m.e.quota.Usage("b").Milli, "c": m.e.quota.Usage("c").Milli}
@@ -344,9 +345,9 @@ func gang(seed uint64, leftOut map[int]bool, p mutator) (start work.Time, past m
 	// way until its time limit, though it ends sooner.
 	var inTheWayUntil work.Time
 	m.e.Follow(func(f Fact) {
-		if p, ok := f.(Placed); ok && p.Task != id && m.e.env.tasks[id] != nil && m.e.env.tasks[id].IsQueued() {
-			if passed[p.Task] = m.e.env.tasks[id].Reservation() != nil; !passed[p.Task] {
-				inTheWayUntil = max(inTheWayUntil, m.now.Add(m.e.env.tasks[p.Task].Spec.MaxRuntime))
+		if p, ok := f.(Placed); ok && p.Task != id && m.e.env.Tasks[id] != nil && m.e.env.Tasks[id].IsQueued() {
+			if passed[p.Task] = m.e.env.Tasks[id].Reservation() != nil; !passed[p.Task] {
+				inTheWayUntil = max(inTheWayUntil, m.now.Add(m.e.env.Tasks[p.Task].Spec.MaxRuntime))
 			}
 		}
 	})
@@ -362,7 +363,7 @@ func gang(seed uint64, leftOut map[int]bool, p mutator) (start work.Time, past m
 	m.pass(m.now.Add(24 * time.Hour))
 	start, ok := m.started[id]
 	if !ok {
-		return never, nil, fmt.Errorf("the gang never starts")
+		return state.Never, nil, fmt.Errorf("the gang never starts")
 	}
 	past = map[int]bool{}
 	for short, i := range shorts { // map order is irrelevant: a set
@@ -378,7 +379,7 @@ func gang(seed uint64, leftOut map[int]bool, p mutator) (start work.Time, past m
 
 // noWindow is a mutation: backfilled tasks may run two hours into the reservation.
 func noWindow(e *Engine) func(Fact) Fact {
-	e.backfill.endByLimit = func(l *Lease) work.Time { return e.backfill.limitOrAnHour(l).Add(2 * time.Hour) }
+	e.backfill.EndByLimit = func(l *Lease) work.Time { return e.backfill.LimitOrAnHour(l).Add(2 * time.Hour) }
 	return nil
 }
 
@@ -427,8 +428,8 @@ func (m *harness) same() error {
 		return err
 	}
 	for _, t := range m.e.Tasks() {
-		if o := fresh.env.tasks[t.ID]; t.inQueue && o.item != t.item {
-			return fmt.Errorf("task %d has turn %d, restored %d", t.ID, t.item.SortKey, o.item.SortKey)
+		if o := fresh.env.Tasks[t.ID]; t.InQueue && o.Item != t.Item {
+			return fmt.Errorf("task %d has turn %d, restored %d", t.ID, t.Item.SortKey, o.Item.SortKey)
 		}
 	}
 	return nil
@@ -460,8 +461,8 @@ func TestOnlyFactsChangeState(t *testing.T) {
 	m.step(Hold{Task: first + 1, On: false}) // they run and end while the first one waits
 	m.step(Hold{Task: first + 2, On: false})
 	m.pass(m.now.Add(100 * time.Minute)) // one after the other on the GPU that a leaves
-	if m.e.env.tasks[first].State != work.Queued || m.e.env.tasks[first+1].State != work.Succeeded {
-		t.Errorf("setup: states = %s, %s; want queued, succeeded", m.e.env.tasks[first].State, m.e.env.tasks[first+1].State)
+	if m.e.env.Tasks[first].State != work.Queued || m.e.env.Tasks[first+1].State != work.Succeeded {
+		t.Errorf("setup: states = %s, %s; want queued, succeeded", m.e.env.Tasks[first].State, m.e.env.Tasks[first+1].State)
 	}
 	if err := m.same(); err != nil {
 		t.Error(err)

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/gpupool/gpupool/internal/core/engine/state"
 	"github.com/gpupool/gpupool/internal/core/gpu"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/site/hosttest"
@@ -26,22 +27,22 @@ type referee struct {
 }
 
 func (r *referee) judge(now work.Time, f Fact) {
-	r.env.now = now
+	r.env.Now = now
 	var clause string
 	var err error
 	switch f := f.(type) {
 	case Placed:
-		r.startedWithin[f.Task] = r.pools.withinGuarantee(r.env.tasks[f.Task])
-		clause, err = r.judgeStart(r.env.tasks[f.Task], f.Parts)
+		r.startedWithin[f.Task] = r.pools.WithinGuarantee(r.env.Tasks[f.Task])
+		clause, err = r.judgeStart(r.env.Tasks[f.Task], f.Parts)
 	case ReservationSet:
 		if len(f.Parts) > 0 && len(f.ReclaimVictims)+len(f.OtherVictims) == 0 && r.firstSince[f.Task] == 0 {
 			r.firstSince[f.Task] = now
 		}
-		if t := r.env.tasks[f.Task]; len(f.Parts) == 0 && t == r.first() && !t.Reservation().preempts() {
+		if t := r.env.Tasks[f.Task]; len(f.Parts) == 0 && t == r.first() && !t.Reservation().Preempts() {
 			clause, err = r.judgeLostTurn(t)
 		}
 	case LeaseClosing:
-		if t := r.env.tasks[f.Task]; f.NextState == work.Queued && t.State == work.Yielding {
+		if t := r.env.Tasks[f.Task]; f.NextState == work.Queued && t.State == work.Yielding {
 			clause, err = r.judgeRestart(t, f.Reason)
 		}
 	}
@@ -55,10 +56,10 @@ func (r *referee) judge(now work.Time, f Fact) {
 }
 
 func agreed(t *Task) bool {
-	if t.nonPreemptible() || t.Spec.Requeue != nil {
-		return !t.nonPreemptible() && *t.Spec.Requeue
+	if t.NonPreemptible() || t.Spec.Requeue != nil {
+		return !t.NonPreemptible() && *t.Spec.Requeue
 	}
-	return t.pool.RequeueByDefault || t.Spec.CheckpointInterval > 0 || t.Spec.Revocable || t.Spec.OnResize == work.ResizeRestart
+	return t.Pool.RequeueByDefault || t.Spec.CheckpointInterval > 0 || t.Spec.Revocable || t.Spec.OnResize == work.ResizeRestart
 }
 
 func isBatch(t *Task) bool {
@@ -66,52 +67,52 @@ func isBatch(t *Task) bool {
 }
 
 func (r *referee) isEndless(l *Lease, first *Task) bool {
-	t := l.task
+	t := l.OwningTask
 	isOnLoan := t.Backfill.For == first.ID && !t.Backfill.Stays
-	isOld := t.RunTimeBeforePark+r.env.now.Sub(l.Since) >= 48*time.Hour
-	return !l.Closing && !isOnLoan && !t.IsModelWorker() && (!isBatch(t) || isOld) && r.env.latestReleaseTime(t) > r.env.now.Add(7*24*time.Hour)
+	isOld := t.RunTimeBeforePark+r.env.Now.Sub(l.Since) >= 48*time.Hour
+	return !l.Closing && !isOnLoan && !t.IsModelWorker() && (!isBatch(t) || isOld) && r.env.LatestReleaseTime(t) > r.env.Now.Add(7*24*time.Hour)
 }
 
 // fitsWithout reports whether t would fit on the GPUs that it may use, if no GPUs were reserved and some leases left.
 // GPUs that are being freed for a preemptor count too: the first task stays first, and gets them after that task.
 func (r *referee) fitsWithout(t *Task, leaves func(*Lease) bool) bool {
-	defer r.env.liftReservations(t.pool)()
-	defer r.placer.hideForbidden(t)()
-	trial := r.env.cluster.Try()
+	defer r.env.LiftReservations(t.Pool)()
+	defer r.placer.HideForbidden(t)()
+	trial := r.env.Cluster.Try()
 	defer trial.Undo()
-	for _, l := range r.leases.sorted() {
+	for _, l := range r.leases.Sorted() {
 		for i, p := range l.Parts {
-			if p.Phase != PhaseFreed && !l.task.IsParked() && leaves(l) {
-				trial.Free(l.owner(i), p.Part)
+			if p.Phase != PhaseFreed && !l.OwningTask.IsParked() && leaves(l) {
+				trial.Free(l.Owner(i), p.Part)
 			}
 		}
 	}
-	return r.env.cluster.Find(r.placer.query(t)) != nil
+	return r.env.Cluster.Find(r.placer.Query(t)) != nil
 }
 
 // isBlocked reports whether a limit or another tenant's guarantee forbids a task, by its size or on the GPUs that are
 // free for it. Waiting for more GPUs would not help, so it is not first.
 func (r *referee) isBlocked(t *Task) bool {
-	defer r.env.suspendOwnReservation(t)()
-	_, forbidden := r.placer.choose(t, r.placer.query(t))
-	return forbidden.Code != "" || r.placer.whyBlocked(t).Code != ""
+	defer r.env.SuspendOwnReservation(t)()
+	_, forbidden := r.placer.Choose(t, r.placer.Query(t))
+	return forbidden.Code != "" || r.placer.WhyBlocked(t).Code != ""
 }
 
 // first is the task that should get the next GPUs, or nil.
 func (r *referee) first() (first *Task) {
-	p := r.pools.all[0]
+	p := r.pools.All[0]
 	canBeFirst := func(t *Task) bool {
-		isPreempting := t.Reservation() != nil && t.Reservation().preempts()
+		isPreempting := t.Reservation() != nil && t.Reservation().Preempts()
 		return t.IsQueued() && !isPreempting && !t.IsModelWorker() && !t.Spec.Request.NeedsNoGPU() && !r.isBlocked(t) &&
 			r.fitsWithout(t, func(l *Lease) bool { return !r.isEndless(l, t) })
 	}
-	for _, reservation := range p.backfillReservations() {
-		if t := r.env.tasks[reservation.Task]; canBeFirst(t) {
+	for _, reservation := range p.BackfillReservations() {
+		if t := r.env.Tasks[reservation.Task]; canBeFirst(t) {
 			return t
 		}
 	}
-	for _, t := range r.pools.queuedTasks(p) {
-		if (first == nil || r.pools.ranksBefore(t, first)) && canBeFirst(t) {
+	for _, t := range r.pools.QueuedTasks(p) {
+		if (first == nil || r.pools.RanksBefore(t, first)) && canBeFirst(t) {
 			first = t
 		}
 	}
@@ -120,52 +121,52 @@ func (r *referee) first() (first *Task) {
 
 // canUse reports whether the first task has a use for a GPU that another task is getting.
 func (r *referee) canUse(first *Task, g int) bool {
-	defer r.env.reinstateReservations(first.pool, r.env.suspendReservations(first.pool.backfillReservations()))
-	defer r.placer.hideForbidden(first)()
+	defer r.env.ReinstateReservations(first.Pool, r.env.SuspendReservations(first.Pool.BackfillReservations()))
+	defer r.placer.HideForbidden(first)()
 	own := first.Reservation()
 	switch {
-	case !r.env.cluster.Usable(g) || !slices.Contains(r.env.suitableGPUs(first.pool, first.request()), r.env.gpuAt(g)):
+	case !r.env.Cluster.Usable(g) || !slices.Contains(r.env.SuitableGPUs(first.Pool, first.Request()), r.env.GPUAt(g)):
 		return false
 	case own == nil:
-		return r.env.cluster.Feasible(first.pool.Name, work.Request{
-			GPUs: first.request().GPUs, Members: first.request().Members, Models: []string{r.env.gpuAt(g).Model}}, true)
+		return r.env.Cluster.Feasible(first.Pool.Name, work.Request{
+			GPUs: first.Request().GPUs, Members: first.Request().Members, Models: []string{r.env.GPUAt(g).Model}}, true)
 	}
 	couldReplace := func(reserved int) bool {
-		isBusy := slices.ContainsFunc(r.env.leasesOnGPU(reserved), func(l *Lease) bool {
-			return !l.Closing && !l.task.IsModelWorker() && (l.task.Backfill.For == 0 || l.task.Backfill.Stays)
+		isBusy := slices.ContainsFunc(r.env.LeasesOnGPU(reserved), func(l *Lease) bool {
+			return !l.Closing && !l.OwningTask.IsModelWorker() && (l.OwningTask.Backfill.For == 0 || l.OwningTask.Backfill.Stays)
 		})
-		return isBusy && r.env.gpuAt(g).IsUnallocated() && r.env.gpuAt(reserved).Host == r.env.gpuAt(g).Host && first.request().GPUs > 0
+		return isBusy && r.env.GPUAt(g).IsUnallocated() && r.env.GPUAt(reserved).Host == r.env.GPUAt(g).Host && first.Request().GPUs > 0
 	}
-	return anyGPU(own.Parts, func(reserved int) bool { return reserved == g || couldReplace(reserved) })
+	return state.AnyGPU(own.Parts, func(reserved int) bool { return reserved == g || couldReplace(reserved) })
 }
 
 func (r *referee) judgeStart(t *Task, parts []work.Part) (clause string, err error) {
 	first := r.first()
-	if first == nil || first == t || !anyGPU(parts, func(g int) bool { return r.canUse(first, g) }) {
+	if first == nil || first == t || !state.AnyGPU(parts, func(g int) bool { return r.canUse(first, g) }) {
 		return "", nil
 	}
-	own, isPrivileged := first.Reservation(), first.hasRestrictedPriority() || r.pools.withinGuarantee(first)
-	switch predicted := r.predictor.queuedRunTime(t); {
+	own, isPrivileged := first.Reservation(), first.HasRestrictedPriority() || r.pools.WithinGuarantee(first)
+	switch predicted := r.predictor.QueuedRunTime(t); {
 	case t.IsParked():
 		return "a waking task", nil
-	case t.Reservation() != nil && t.Reservation().preempts():
+	case t.Reservation() != nil && t.Reservation().Preempts():
 		return "its victims have left", nil
-	case r.pools.withinGuarantee(t) || r.pools.withinFloor(t):
+	case r.pools.WithinGuarantee(t) || r.pools.WithinFloor(t):
 		return "a guarantee", nil
-	case t.hasRestrictedPriority() && !first.hasRestrictedPriority():
+	case t.HasRestrictedPriority() && !first.HasRestrictedPriority():
 		return "an admin's priority", nil
-	case t.Tenant() == first.Tenant() && t.moreUrgentThan(first):
+	case t.Tenant() == first.Tenant() && t.MoreUrgentThan(first):
 		return "a more urgent task", nil
-	case r.pools.ranksBefore(t, first) && (own == nil || t.QueuedAt == r.env.now && !r.isWaiting(own)):
+	case r.pools.RanksBefore(t, first) && (own == nil || t.QueuedAt == r.env.Now && !r.isWaiting(own)):
 		return "", nil
 	case own == nil:
-	case !isPrivileged && first.DrainedAttempts == 0 && isBatch(t) && r.env.now.Sub(r.firstSince[first.ID]) < first.pool.ReserveAfter &&
-		isBatch(first) && r.env.minMilli(first) > 1000 &&
-		first.pool.shares.UsedPerWeight(r.env.now, t.Tenant()) <= first.pool.shares.UsedPerWeight(r.env.now, first.Tenant()):
+	case !isPrivileged && first.DrainedAttempts == 0 && isBatch(t) && r.env.Now.Sub(r.firstSince[first.ID]) < first.Pool.ReserveAfter &&
+		isBatch(first) && r.env.MinMilli(first) > 1000 &&
+		first.Pool.Shares.UsedPerWeight(r.env.Now, t.Tenant()) <= first.Pool.Shares.UsedPerWeight(r.env.Now, first.Tenant()):
 		return "nothing is kept yet", nil
 	case agreed(t):
 		return "consent", nil
-	case r.env.latestReleaseTime(t) <= r.limitsEnd(own):
+	case r.env.LatestReleaseTime(t) <= r.limitsEnd(own):
 		return "a time limit", nil
 	case !isPrivileged && t.Spec.Estimate > 0:
 		return "an estimate", nil
@@ -173,25 +174,25 @@ func (r *referee) judgeStart(t *Task, parts []work.Part) (clause string, err err
 		return "earlier runs", nil
 	}
 	return "", fmt.Errorf("task %d passes task %d (%s), which is first, on %s; its reservation: %+v",
-		t.ID, first.ID, first.request(), work.GPUList(gpusOf(parts)), own)
+		t.ID, first.ID, first.Request(), work.GPUList(state.GPUsOf(parts)), own)
 }
 
 func (r *referee) isWaiting(own *Reservation) bool {
-	return anyGPU(own.Parts, func(g int) bool { return r.env.gpuAt(g).IsUnallocated() })
+	return state.AnyGPU(own.Parts, func(g int) bool { return r.env.GPUAt(g).IsUnallocated() })
 }
 
 // limitsEnd is the last time limit among the tasks that can be in a reservation's way. One without has an hour left.
 func (r *referee) limitsEnd(own *Reservation) (end work.Time) {
-	request := r.env.tasks[own.Task].request()
+	request := r.env.Tasks[own.Task].Request()
 	for _, p := range own.Parts {
-		for _, l := range r.leases.onHost[p.Host] {
-			if request.CPUMilli == 0 && !own.overlaps(l.heldParts()) {
+		for _, l := range r.leases.OnHost[p.Host] {
+			if request.CPUMilli == 0 && !own.Overlaps(l.HeldParts()) {
 				continue
 			}
-			if limit := r.env.latestReleaseTime(l.task); limit < never {
+			if limit := r.env.LatestReleaseTime(l.OwningTask); limit < state.Never {
 				end = max(end, limit)
 			} else {
-				end = max(end, r.env.now.Add(time.Hour+r.env.cfg.Grace))
+				end = max(end, r.env.Now.Add(time.Hour+r.env.Cfg.Grace))
 			}
 		}
 	}
@@ -200,41 +201,41 @@ func (r *referee) limitsEnd(own *Reservation) (end work.Time) {
 
 func (r *referee) judgeLostTurn(first *Task) (clause string, err error) {
 	arrivesAhead := func(t *Task) bool {
-		hasRight := r.pools.withinGuarantee(t) || t.hasRestrictedPriority() || t.Tenant() == first.Tenant() && t.moreUrgentThan(first)
-		return (t.QueuedAt == r.env.now || hasRight) && r.pools.ranksBefore(t, first)
+		hasRight := r.pools.WithinGuarantee(t) || t.HasRestrictedPriority() || t.Tenant() == first.Tenant() && t.MoreUrgentThan(first)
+		return (t.QueuedAt == r.env.Now || hasRight) && r.pools.RanksBefore(t, first)
 	}
-	if !r.isWaiting(first.Reservation()) && slices.ContainsFunc(r.pools.queuedTasks(first.pool), arrivesAhead) {
+	if !r.isWaiting(first.Reservation()) && slices.ContainsFunc(r.pools.QueuedTasks(first.Pool), arrivesAhead) {
 		return "going ahead while no GPU waits", nil
 	}
-	return "", fmt.Errorf("a later task passes task %d (%s), which was first with %+v", first.ID, first.request(), first.Reservation())
+	return "", fmt.Errorf("a later task passes task %d (%s), which was first with %+v", first.ID, first.Request(), first.Reservation())
 }
 
 func (r *referee) judgeRestart(v *Task, why work.Reason) (row string, err error) {
-	by := r.pools.preemptorOf(v.ID)
+	by := r.pools.PreemptorOf(v.ID)
 	switch {
 	case why.Code == work.Requeued || why.Code == work.TimeLimitReached || why.Code == work.Retried:
 		return "", nil // Its user or an admin asked for that.
-	case r.env.onDrainingGPU(v.lease):
+	case r.env.OnDrainingGPU(v.CurrentLease):
 		return "restart for a drain", nil
-	case why.Code == work.Idle && v.idleAction() == work.IdleYield, why.IsMove() && v.Spec.OnResize == work.ResizeRestart:
+	case why.Code == work.Idle && v.IdleAction() == work.IdleYield, why.IsMove() && v.Spec.OnResize == work.ResizeRestart:
 		return "", nil
-	case why.Code != work.Preempted || v.nonPreemptible():
+	case why.Code != work.Preempted || v.NonPreemptible():
 	case by == nil:
 		for _, b := range r.bookings.All() {
-			wasWarned := v.lease.Since <= b.From.Add(-24*time.Hour) || r.startedWithin[v.ID] || v.lease.ResumedFromEpoch != 0
-			if b.From <= r.env.now && (agreed(v) || v.Spec.Estimate > 0 || v.IsModelWorker() || wasWarned) {
+			wasWarned := v.CurrentLease.Since <= b.From.Add(-24*time.Hour) || r.startedWithin[v.ID] || v.CurrentLease.ResumedFromEpoch != 0
+			if b.From <= r.env.Now && (agreed(v) || v.Spec.Estimate > 0 || v.IsModelWorker() || wasWarned) {
 				return "restart for a booking", nil
 			}
 		}
-	case by.Tenant() != v.Tenant() && r.pools.withinGuarantee(by):
+	case by.Tenant() != v.Tenant() && r.pools.WithinGuarantee(by):
 		return "restart for a guarantee", nil
-	case by.Tenant() == v.Tenant() && by.pool.PreemptLower && by.Spec.Outranks(v.Spec):
+	case by.Tenant() == v.Tenant() && by.Pool.PreemptLower && by.Spec.Outranks(v.Spec):
 		return "restart for its tenant's priority", nil
 	case by.IsParked() && (agreed(v) || v.IsModelWorker() || v.ParkableIfDynamic()):
 		return "restart for a wake", nil
-	case by.IsModelWorker() && v.Loan == floorLoan && agreed(v):
+	case by.IsModelWorker() && v.Loan == state.FloorLoan && agreed(v):
 		return "restart for the floor", nil
-	case v.Backfill.For != 0 && (agreed(v) || v.Spec.Estimate > 0 && r.env.now >= v.Backfill.Until):
+	case v.Backfill.For != 0 && (agreed(v) || v.Spec.Estimate > 0 && r.env.Now >= v.Backfill.Until):
 		return "restart for a reservation", nil
 	}
 	return "", fmt.Errorf("task %d is restarted unasked: %s", v.ID, why.Msg)
@@ -252,7 +253,7 @@ func newFullPool(seed uint64, p mutator) fullPool {
 	cfg.MaxGrace, cfg.KeepEnded = testGrace, 1000
 	f := fullPool{neighbourhood: &neighbourhood{harness: newHarness(seed, cfg, p)}, hasPods: seed%4 == 3}
 	f.referee = &referee{Engine: New(cfg), seen: map[string]int{}, startedWithin: map[work.TaskID]bool{}, firstSince: map[work.TaskID]work.Time{}}
-	f.e.Follow(func(fact Fact) { f.referee.judge(f.e.env.now, fact) })
+	f.e.Follow(func(fact Fact) { f.referee.judge(f.e.env.Now, fact) })
 	f.slowStops = f.rng.IntN(2) == 0
 	f.step(SetPools{[]work.Pool{{
 		Name: "p", Mode: work.Dynamic, OnKubernetes: f.hasPods, MinRuntime: testMinRuntime, PreemptLower: seed%7 == 0, RequeueByDefault: seed%11 == 10,
@@ -277,7 +278,7 @@ func newFullPool(seed uint64, p mutator) fullPool {
 	}
 	f.step(inventory)
 	if seed%5 == 0 {
-		f.step(SetFloor{"p", &work.Floor{GPUs: 1, Request: work.Request{GPUs: 1}}})
+		f.step(SetFloor{Pool: "p", Floor: &work.Floor{GPUs: 1, Request: work.Request{GPUs: 1}}})
 	}
 	return f
 }
@@ -317,7 +318,7 @@ func (f fullPool) submitSome() {
 
 func (f fullPool) act() {
 	tasks := slices.DeleteFunc(f.e.Tasks(), (*Task).HasEnded)
-	if f.e.pools.all[0].waiting < 8 {
+	if f.e.pools.All[0].Waiting < 8 {
 		f.submitSome()
 		return
 	}
@@ -326,19 +327,19 @@ func (f fullPool) act() {
 	for _, t := range tasks {
 		switch {
 		case t.IsParked():
-			events = append(events, Wake{t.ID, "its owner"})
+			events = append(events, Wake{Task: t.ID, By: "its owner"})
 		case t.IsRunning() && t.Spec.OnIdle == work.IdlePark:
-			events = append(events, Park{t.ID, "its owner"})
+			events = append(events, Park{Task: t.ID, By: "its owner"})
 		}
 	}
 	switch n := f.rng.IntN(40); {
 	case n == 0:
-		events = []Event{Book{"b", "p", 1, f.now.Add(f.minutes(3000)), time.Hour, "b", false, ""}}
+		events = []Event{Book{Tenant: "b", Pool: "p", GPUs: 1, From: f.now.Add(f.minutes(3000)), Duration: time.Hour, By: "b", Operator: false, Kind: ""}}
 	case n == 1:
-		g := f.rng.IntN(len(f.e.env.cluster.GPUs))
+		g := f.rng.IntN(len(f.e.env.Cluster.GPUs))
 		f.try(func() { f.step(SetGPUVerdict{GPU: g, Action: gpu.VerdictDrain, By: "an admin"}) })
 		events = []Event{SetGPUVerdict{GPU: g, By: "an admin"}}
-	case n < 6 && f.e.pools.all[0].Floor != nil && f.e.pools.all[0].workerMilli == 0:
+	case n < 6 && f.e.pools.All[0].Floor != nil && f.e.pools.All[0].WorkerMilli == 0:
 		worker := work.Elastic{Labels: map[string]string{work.WorkerLabel: "1"}}
 		f.submit(work.Spec{Tenant: work.ModelsTenant, Class: work.Inference, Request: work.Request{GPUs: 1}, Elastic: worker}, time.Hour)
 	}
@@ -395,20 +396,20 @@ func TestQueueRuleCatchesPlantedBugs(t *testing.T) {
 		plant      mutator
 	}{
 		{"wide tasks get no reservation", "passes task", onStart(func(e *Engine) {
-			e.reserver.reserves = func(t *Task) bool { return e.reserver.mayBeFirst(t) && t.request().GPUs < 2 }
+			e.reserver.Reserves = func(t *Task) bool { return e.reserver.MayBeFirst(t) && t.Request().GPUs < 2 }
 		})},
 		{"a higher rank takes waiting GPUs", "passes task", onStart(func(e *Engine) {
-			e.pools.goesAhead = func(t *Task, r *Reservation) bool { return t.inQueue && e.pools.ranksBefore(t, e.env.tasks[r.Task]) }
+			e.pools.GoesAhead = func(t *Task, r *Reservation) bool { return t.InQueue && e.pools.RanksBefore(t, e.env.Tasks[r.Task]) }
 		})},
 		{"a task without a limit counts as having a day left", "passes task", onStart(func(e *Engine) {
-			e.backfill.endByLimit = func(l *Lease) work.Time { return e.backfill.limitOrAnHour(l).Add(24 * time.Hour) }
+			e.backfill.EndByLimit = func(l *Lease) work.Time { return e.backfill.LimitOrAnHour(l).Add(24 * time.Hour) }
 		})},
 		{"a task that backfilled by its limit or its earlier runs is preempted", "restarted unasked", after(func(e *Engine, f Placed) {
-			e.env.tasks[f.Task].Backfill = Backfill{For: f.Backfill.For}
+			e.env.Tasks[f.Task].Backfill = state.Backfill{For: f.Backfill.For}
 		})},
 		{"silence is consent to borrow a parked task's GPU", "restarted unasked", onStart(func(e *Engine) {
-			e.pools.all[0].RequeueByDefault = true
-			e.backfill.termsFor = e.backfill.termsByLimit
+			e.pools.All[0].RequeueByDefault = true
+			e.backfill.TermsFor = e.backfill.TermsByLimit
 		})},
 	} {
 		var err error

@@ -20,10 +20,10 @@ func (w *world) drawPolicies(p *work.Pool) {
 // bookEvent draws a booking or a cancellation.
 func (w *world) bookEvent() Event {
 	if w.rules.IntN(4) == 0 {
-		return Unbook{uint64(w.rules.IntN(5)), "ann"}
+		return Unbook{ID: uint64(w.rules.IntN(5)), By: "ann"}
 	}
 	from := w.now.Add(time.Duration(w.rules.IntN(6)*w.rules.IntN(20)) * time.Minute)
-	return Book{[]string{"a", "b", "c"}[w.rules.IntN(3)], []string{"main", "rest"}[w.rules.IntN(2)], 1 + w.rules.IntN(3), from, time.Duration(1+w.rules.IntN(30)) * time.Minute, "ann", false, ""}
+	return Book{Tenant: []string{"a", "b", "c"}[w.rules.IntN(3)], Pool: []string{"main", "rest"}[w.rules.IntN(2)], GPUs: 1 + w.rules.IntN(3), From: from, Duration: time.Duration(1+w.rules.IntN(30)) * time.Minute, By: "ann", Operator: false, Kind: ""}
 }
 
 // ruleEvent draws a change to a task.
@@ -32,7 +32,7 @@ func (w *world) ruleEvent() Event {
 		return w.bookEvent()
 	}
 	priority, runs, waits := work.Priority(w.rules.IntN(work.NumPriorities)), time.Duration(w.rules.IntN(4))*time.Minute, time.Duration(w.rules.IntN(3))*time.Minute
-	ev := ChangeSpec{w.tasks[w.rules.IntN(len(w.tasks))], "ann", &priority, &runs, &waits, nil, w.rules.IntN(4) == 0, nil, nil}
+	ev := ChangeSpec{Task: w.tasks[w.rules.IntN(len(w.tasks))], By: "ann", Priority: &priority, MaxRuntime: &runs, TTL: &waits, Begin: nil, Operator: w.rules.IntN(4) == 0, Request: nil, Token: nil}
 	if t := w.e.Task(ev.Task); t != nil && t.State == work.Queued && waits == 0 && len(w.e.Hosts()) > 0 {
 		r := t.Spec.Request
 		r.Hosts, r.CPUMilli = []string{w.e.Hosts()[int(ev.Task)%len(w.e.Hosts())].Info.Name}, r.CPUMilli/2

@@ -9,7 +9,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/gpupool/gpupool/internal/core/engine/preempt"
 	"github.com/gpupool/gpupool/internal/core/engine/quota"
+	"github.com/gpupool/gpupool/internal/core/engine/state"
 	"github.com/gpupool/gpupool/internal/core/gpu"
 	"github.com/gpupool/gpupool/internal/core/queue"
 	"github.com/gpupool/gpupool/internal/core/work"
@@ -61,7 +63,7 @@ func (n *tenancy) play() error {
 		n.try(n.behave)
 		n.pass(n.now.Add(time.Duration(n.rng.IntN(180)) * time.Second))
 		n.checkWaits()
-		n.checkReason(n.e.env.tasks[n.e.LastTask()-work.TaskID(n.rng.IntN(8))])
+		n.checkReason(n.e.env.Tasks[n.e.LastTask()-work.TaskID(n.rng.IntN(8))])
 		if n.err != nil {
 			break
 		}
@@ -84,15 +86,15 @@ func (n *tenancy) behave() {
 		s.Request.CPUMilli, s.Request.MemMiB = size*pickOf[int64](r, 0, 4000, 8000), size*pickOf[int64](r, 0, 0, 64<<10)
 		s.NoPreempt = r.IntN(4) == 0
 		if id := n.submit(s, n.minutes(60)); id != 0 {
-			n.mine = append(n.mine, n.e.env.tasks[id])
+			n.mine = append(n.mine, n.e.env.Tasks[id])
 		}
 	case what < 6 && len(n.mine) > 0:
 		id := pickOf(r, n.mine...).ID
-		n.step(pickOf[Event](r, Park{id, "a"}, Wake{id, "a"}))
+		n.step(pickOf[Event](r, Park{Task: id, By: "a"}, Wake{Task: id, By: "a"}))
 	case what == 6 && (n.newcomer == nil || n.newcomer.State.Terminal()):
 		name := fmt.Sprint("new", n.e.LastTask())
 		n.step(SetTenant{work.Tenant{Name: name}})
-		n.newcomer = n.e.env.tasks[n.submit(work.Spec{Tenant: name, Priority: work.Low, Request: work.Request{GPUs: 1}}, n.minutes(5))]
+		n.newcomer = n.e.env.Tasks[n.submit(work.Spec{Tenant: name, Priority: work.Low, Request: work.Request{GPUs: 1}}, n.minutes(5))]
 	}
 }
 
@@ -112,20 +114,20 @@ func (n *tenancy) checkWaits() {
 			n.expect("guarantee", waited <= testMinRuntime+restartNotice+testGrace, t)
 		}
 	}
-	for _, t := range n.e.pools.queuedTasks(n.e.pools.all[0]) {
+	for _, t := range n.e.pools.QueuedTasks(n.e.pools.All[0]) {
 		if t.State != work.Parked {
 			continue
 		}
 		n.checkReason(t)
 		// A task that borrows has nothing to lend. Where there are guarantees, only tenant a never borrows them.
 		if !n.told[t.ID] && (guarantee == 0 || t.Spec.Tenant == "a") {
-			n.expect("wake", n.now.Sub(t.QueuedAt) <= borrowerGrace+urgentSearchInterval+testGrace, t)
+			n.expect("wake", n.now.Sub(t.QueuedAt) <= state.BorrowerGrace+preempt.UrgentSearchInterval+testGrace, t)
 		}
 	}
 }
 
 func (n *tenancy) observe(fact Fact) {
-	t := n.e.env.tasks[TaskOf(fact)]
+	t := n.e.env.Tasks[TaskOf(fact)]
 	switch f := fact.(type) {
 	case ReservationSet:
 		n.promised[t.ID] = len(f.Parts) > 0
@@ -133,11 +135,11 @@ func (n *tenancy) observe(fact Fact) {
 		n.checkLimit(t)
 		n.checkTurn(t, f)
 		n.promised[t.ID] = false
-		n.told[t.ID] = f.ResumedFromEpoch != 0 && n.told[t.ID] || n.e.explainer.describeBorrowing(t) != ""
+		n.told[t.ID] = f.ResumedFromEpoch != 0 && n.told[t.ID] || n.e.explainer.DescribeBorrowing(t) != ""
 	case Suspending: // Its own user may have moved its end into a booking.
 		n.told[t.ID] = n.told[t.ID] || t.RunTimeLimit() > 0 && n.booking
 	case SpecChanged: // The same.
-		n.told[t.ID] = n.told[t.ID] || n.e.explainer.describeBorrowing(t) != ""
+		n.told[t.ID] = n.told[t.ID] || n.e.explainer.DescribeBorrowing(t) != ""
 	case StateChanged:
 		if t == n.newcomer && f.State.Terminal() {
 			n.expect("first task", f.State != work.Expired, t)
@@ -160,7 +162,7 @@ func (n *tenancy) checkLimit(t *Task) {
 	var cpu int64
 	for _, l := range n.e.Leases() {
 		for _, p := range l.Parts {
-			if l.task.Spec.Tenant != t.Spec.Tenant || p.Phase == PhaseFreed || l.task.Spec.Request.NeedsNoGPU() {
+			if l.OwningTask.Spec.Tenant != t.Spec.Tenant || p.Phase == PhaseFreed || l.OwningTask.Spec.Request.NeedsNoGPU() {
 				continue
 			}
 			cpu += p.CPUMilli
@@ -179,7 +181,7 @@ func (n *tenancy) checkLimit(t *Task) {
 	if x.LimitGPUs > 0 {
 		kept = max(kept, int(cpu/8))
 	}
-	n.expect("limit", milliToGPUs(kept) <= math.Ceil(x.LimitGPUs+x.LimitModels[n.model]), t)
+	n.expect("limit", state.MilliToGPUs(kept) <= math.Ceil(x.LimitGPUs+x.LimitModels[n.model]), t)
 }
 
 // checkTurn verifies that a whole GPU goes past a waiting newcomer only by a right, or to a tenant that has used as little.
@@ -188,40 +190,40 @@ func (n *tenancy) checkTurn(t *Task, f Placed) {
 	if waits == nil || waits.State != work.Queued || waits.Epoch > 0 || waits.Reservation() != nil || t.Spec.Request.GPUs == 0 {
 		return
 	}
-	if charged, _, _ := t.pool.shares.FairShare(n.now, waits.Tenant()); charged > 0 {
+	if charged, _, _ := t.Pool.Shares.FairShare(n.now, waits.Tenant()); charged > 0 {
 		n.tested["charged newcomer"]++
 		return // GPUs have stood empty for it. That counts as usage, so it is no longer a newcomer.
 	}
-	used, _, _ := t.pool.shares.FairShare(n.now, t.Spec.Tenant)
-	setAside := anyGPU(f.Parts, func(g int) bool {
+	used, _, _ := t.Pool.Shares.FairShare(n.now, t.Spec.Tenant)
+	setAside := state.AnyGPU(f.Parts, func(g int) bool {
 		// The newcomer has not agreed to be requeued, so it may not borrow a parked task's GPU.
-		return n.e.env.cluster.GPUs[g].Reserved || slices.Contains(n.e.placer.bookedGPUs(waits), g) ||
-			!n.pool.RequeueByDefault && slices.Contains(n.e.placer.forbiddenLentGPUs(waits), g)
+		return n.e.env.Cluster.GPUs[g].Reserved || slices.Contains(n.e.placer.BookedGPUs(waits), g) ||
+			!n.pool.RequeueByDefault && slices.Contains(n.e.placer.ForbiddenLentGPUs(waits), g)
 	}) ||
-		slices.ContainsFunc(t.pool.Reservations, func(r *Reservation) bool { return !r.inForce })
+		slices.ContainsFunc(t.Pool.Reservations, func(r *Reservation) bool { return !r.InForce })
 	byRule := n.e.quota.Guarantee(t.Spec.Tenant) > 0 || n.pool.HighPriority.Restricted && t.Spec.Priority == work.High || n.pool.LatencyReserveGPUs > 0 && t.Spec.Class.LatencySensitive()
 	n.expect("turn", used < 0.001 || f.ResumedFromEpoch != 0 || n.promised[t.ID] || setAside || byRule, waits)
 }
 
 // checkReason compares the reason that show gives for a waiting task with the state.
 func (n *tenancy) checkReason(t *Task) {
-	if t == nil || !t.inQueue {
+	if t == nil || !t.InQueue {
 		return
 	}
 	holds, tenant := true, n.e.quota.Tenant(t.Spec.Tenant)
 	why := n.e.StateReason
 	if t.State == work.Parked {
-		why = n.e.explainer.whyParked
+		why = n.e.explainer.WhyParked
 	}
 	switch why := why(t); why.Code {
 	case work.WaitLimit:
 		holds = tenant.LimitGPUs > 0 || len(tenant.LimitModels) > 0 || t.Array != 0 || t.OnEndOf != 0
-		idle := n.e.quota.Charged(tenant.Name) == quota.Charge{} && n.e.pools.pendingDemand(t) == quota.Usage{}
+		idle := n.e.quota.Charged(tenant.Name) == quota.Charge{} && n.e.pools.PendingDemand(t) == quota.Usage{}
 		if idle && t.Array == 0 && t.OnEndOf == 0 && len(n.e.Leases()) == 0 { // Admission must refuse what can never start.
 			holds = false
 		}
 	case work.WaitGuarantee:
-		holds = t.nonPreemptible() && n.e.quota.AnyGuarantee()
+		holds = t.NonPreemptible() && n.e.quota.AnyGuarantee()
 	case work.WaitLatencyReserve:
 		holds = n.pool.LatencyReserveGPUs > 0 && !t.Spec.Class.LatencySensitive()
 	case work.WaitOwnReservation:
@@ -229,11 +231,11 @@ func (n *tenancy) checkReason(t *Task) {
 	case work.WaitOtherTenantBooking:
 		holds = slices.ContainsFunc(n.e.Bookings(), func(b work.Booking) bool { return b.Tenant != tenant.Name })
 	case work.WaitTurn:
-		holds = !strings.Contains(why.Msg, "is next in the queue") && (len(t.pool.Reservations) > 0 || t.HoldsResources())
+		holds = !strings.Contains(why.Msg, "is next in the queue") && (len(t.Pool.Reservations) > 0 || t.HoldsResources())
 	case work.WaitWake:
-		holds = !strings.Contains(why.Msg, "being preempted") || slices.ContainsFunc(n.e.Leases(), (*Lease).vacating)
+		holds = !strings.Contains(why.Msg, "being preempted") || slices.ContainsFunc(n.e.Leases(), (*Lease).Vacating)
 	case work.WaitGPUs:
-		holds = n.e.env.cluster.Find(n.e.placer.query(t)) == nil || strings.Contains(why.Msg, "lent") && !t.mayBorrowParked() && t.pool.parked > 0
+		holds = n.e.env.Cluster.Find(n.e.placer.Query(t)) == nil || strings.Contains(why.Msg, "lent") && !t.MayBorrowParked() && t.Pool.Parked > 0
 	}
 	n.expect("true reason", holds, t)
 }
@@ -289,13 +291,13 @@ func TestTenancyMutations(t *testing.T) {
 	hosttest.Long(t)
 	t.Parallel()
 	for promise, mutation := range map[string]mutator{ // map order is irrelevant: the iterations are independent
-		"guarantee":   after(func(e *Engine, _ PoolSet) { e.pools.all[0].MinRuntime = time.Hour }),
+		"guarantee":   after(func(e *Engine, _ PoolSet) { e.pools.All[0].MinRuntime = time.Hour }),
 		"limit":       after(func(e *Engine, f TenantSet) { e.quota.Tenant(f.Tenant.Name).LimitGPUs *= 2 }),
-		"wake":        after(func(e *Engine, _ WakeRequested) { clear(e.leases.parkedTasksByGPU) }),
-		"turn":        after(func(e *Engine, _ PoolSet) { e.pools.fairShareClassOf = func(float64) int { return queue.BelowShare } }),
+		"wake":        after(func(e *Engine, _ WakeRequested) { clear(e.leases.ParkedTasksByGPU) }),
+		"turn":        after(func(e *Engine, _ PoolSet) { e.pools.FairShareClassOf = func(float64) int { return queue.BelowShare } }),
 		"first task":  after(func(_ *Engine, f Submitted) { f.Spec.TTLIsPoolDefault = false }),
 		"no restart":  after(func(e *Engine, f Booked) { e.bookings.Get(f.Booking.ID).GPUs = []int{0, 1, 2, 3, 4, 5, 6, 7} }),
-		"true reason": after(func(e *Engine, _ Submitted) { e.pools.markScheduled(e.pools.all[0]) }),
+		"true reason": after(func(e *Engine, _ Submitted) { e.pools.MarkScheduled(e.pools.All[0]) }),
 	} {
 		t.Run(promise, func(t *testing.T) {
 			for seed := range uint64(300) {

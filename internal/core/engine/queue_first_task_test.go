@@ -109,7 +109,7 @@ func TestWideJobStartsBehindBatchPods(t *testing.T) {
 			m.setUp(work.Pool{OnKubernetes: true}, 1, 8, work.Tenant{Name: "big"}, work.Tenant{Name: "s"})
 			keepBusy := func(d time.Duration) {
 				for end := m.now.Add(d); m.now < end; m.pass(m.now.Add(5 * time.Minute)) {
-					for m.e.pools.all[0].waiting < 6 && m.err == nil {
+					for m.e.pools.All[0].Waiting < 6 && m.err == nil {
 						s := work.Spec{Tenant: "s", Name: kind + "/x", AdoptedWorkload: "x", BatchPods: new(true), Request: work.Request{GPUs: 1}}
 						s.NoPreempt = kind != "Job"
 						m.submit(s, time.Duration(30+m.rng.IntN(60))*time.Minute)

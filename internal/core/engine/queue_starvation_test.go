@@ -18,7 +18,7 @@ func largeTaskWait(seed uint64) (time.Duration, error) {
 	weight := 0.5
 	m.setUp(work.Pool{PriorityWeight: &weight}, 1, 8, work.Tenant{Name: "big"}, work.Tenant{Name: "s0"}, work.Tenant{Name: "s1"}, work.Tenant{Name: "s2"})
 	busy := func() {
-		for m.e.pools.byName["p"].waiting < 6 {
+		for m.e.pools.ByName["p"].Waiting < 6 {
 			runs := time.Duration(5+m.rng.IntN(5)) * time.Minute
 			if m.rng.IntN(25) == 0 {
 				runs = longRun

@@ -6,6 +6,8 @@ import (
 	"testing"
 
 	"github.com/cockroachdb/datadriven"
+
+	"github.com/gpupool/gpupool/internal/core/engine/state"
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
@@ -39,7 +41,7 @@ func (s *scenario) bindingEvent(t *testing.T, d *datadriven.TestData) Event {
 		return SetNodeSets{map[string][]string{words(d)[0]: words(d)[1:]}}
 	case "status": // TASK [WORD…]
 		id := work.TaskID(number(t, d, 0))
-		return NoteStatus{id, s.epoch(t, d, id), strings.Join(words(d)[1:], " ")}
+		return NoteStatus{Task: id, Epoch: s.epoch(t, d, id), Status: strings.Join(words(d)[1:], " ")}
 	}
 	return nil
 }
@@ -51,7 +53,7 @@ func (s *scenario) bindingFact(f Fact) string {
 		if len(f.Part.Slices) > 0 {
 			return line + " " + sliceList(f.Part.Slices)
 		}
-		return line + fmt.Sprintf(" without GPUs, charged %g, bound %v", milliToGPUs(f.Part.QuotaOnlyMilli), f.Part.Bound)
+		return line + fmt.Sprintf(" without GPUs, charged %g, bound %v", state.MilliToGPUs(f.Part.QuotaOnlyMilli), f.Part.Bound)
 	case NodeSetChanged:
 		return fmt.Sprintf("node set %s is %v", f.Name, f.Hosts)
 	}

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/cockroachdb/datadriven"
+
 	"github.com/gpupool/gpupool/internal/core/gpu"
 	"github.com/gpupool/gpupool/internal/core/work"
 )
@@ -167,23 +168,23 @@ func (s *scenario) event(t *testing.T, d *datadriven.TestData) Event {
 		return ev
 	case "cordon", "drain", "uncordon": // GPU [WORD…]
 		do := map[string]gpu.Verdict{"cordon": gpu.VerdictCordon, "drain": gpu.VerdictDrain}[d.Cmd]
-		return SetGPUVerdict{number(t, d, 0), do, strings.Join(words(d)[1:], " "), "ann"}
+		return SetGPUVerdict{GPU: number(t, d, 0), Action: do, Reason: strings.Join(words(d)[1:], " "), By: "ann"}
 	case "remove-host": // NAME
-		return RemoveHost{d.CmdArgs[0].Key, "ann"}
+		return RemoveHost{Host: d.CmdArgs[0].Key, By: "ann"}
 	case "hosts", "refit", "host-lost", "host-away", "part-of-it", "host-back", "gpu-broken", "gpu-repaired", "verdict", "fault", "sharing", "observe":
 		return s.inventory(t, d)
 	case "submit":
 		return Submit{s.spec(t, d)}
 	case "hold", "release-hold": // TASK
-		return Hold{work.TaskID(number(t, d, 0)), d.Cmd == "hold", "ann"}
+		return Hold{Task: work.TaskID(number(t, d, 0)), On: d.Cmd == "hold", By: "ann"}
 	case "webhook-done": // TASK [WORD…] of an error
-		return WebhookDone{work.TaskID(number(t, d, 0)), strings.Join(words(d)[1:], " ")}
+		return WebhookDone{Task: work.TaskID(number(t, d, 0)), Err: strings.Join(words(d)[1:], " ")}
 	case "checkpoint": // TASK
-		return Checkpoint{work.TaskID(number(t, d, 0))}
+		return Checkpoint{Task: work.TaskID(number(t, d, 0))}
 	case "finish": // TASK
-		return DeclareFinished{work.TaskID(number(t, d, 0))}
+		return DeclareFinished{Task: work.TaskID(number(t, d, 0))}
 	case "preempt": // TASK
-		return Requeue{work.TaskID(number(t, d, 0)), "ann"}
+		return Requeue{Task: work.TaskID(number(t, d, 0)), By: "ann"}
 	case "cancel": // TASK
 		return Cancel{Task: work.TaskID(number(t, d, 0)), By: "ann"}
 	case "renew", "renew-all", "release": // TASK [epoch=] [load=]
@@ -200,16 +201,16 @@ func (s *scenario) event(t *testing.T, d *datadriven.TestData) Event {
 		case "renew-all":
 			return RenewAll{[]Renew{{Task: id, Epoch: epoch}}}
 		}
-		return Release{id, epoch}
+		return Release{Task: id, Epoch: epoch}
 	case "wake", "park": // TASK
 		if d.Cmd == "park" {
-			return Park{work.TaskID(number(t, d, 0)), "ann"}
+			return Park{Task: work.TaskID(number(t, d, 0)), By: "ann"}
 		}
-		return Wake{work.TaskID(number(t, d, 0)), "ann"}
+		return Wake{Task: work.TaskID(number(t, d, 0)), By: "ann"}
 	case "resize": // TASK THOUSANDTHS
-		return Resize{work.TaskID(number(t, d, 0)), number(t, d, 1), "ann"}
+		return Resize{Task: work.TaskID(number(t, d, 0)), Milli: number(t, d, 1), By: "ann"}
 	case "attend": // TASK [off]
-		return SetTerminalAttached{work.TaskID(number(t, d, 0)), !d.HasArg("off")}
+		return SetTerminalAttached{Task: work.TaskID(number(t, d, 0)), Attached: !d.HasArg("off")}
 	case "change": // TASK [priority=] [max-runtime=] [ttl=] [hosts=] [begin=FROM-NOW] [operator]
 		ev := ChangeSpec{Task: work.TaskID(number(t, d, 0)), By: "ann", Operator: d.HasArg("operator")}
 		if a, is := d.Arg("hosts"); is { // of one GPU
@@ -239,9 +240,9 @@ func (s *scenario) event(t *testing.T, d *datadriven.TestData) Event {
 		var in, lasts time.Duration
 		duration(t, d, "in", &in)
 		duration(t, d, "for", &lasts)
-		return Book{d.CmdArgs[0].Key, s.e.pools.all[0].Name, number(t, d, 1), s.now.Add(in), lasts, "ann", false, ""}
+		return Book{Tenant: d.CmdArgs[0].Key, Pool: s.e.pools.All[0].Name, GPUs: number(t, d, 1), From: s.now.Add(in), Duration: lasts, By: "ann", Operator: false, Kind: ""}
 	case "unbook": // NUMBER
-		return Unbook{uint64(number(t, d, 0)), "ann"}
+		return Unbook{ID: uint64(number(t, d, 0)), By: "ann"}
 	case "mode": // POOL MODE
 		return SetMode{Pool: d.CmdArgs[0].Key, Mode: work.PoolMode(d.CmdArgs[1].Key), By: "ann"}
 	case "used": // TASK COMPUTE… of each GPU [for=5s] [mem=MiB]
@@ -273,19 +274,19 @@ func (s *scenario) answer(t *testing.T, d *datadriven.TestData) Event {
 	var ev Event
 	switch d.Cmd {
 	case "carved":
-		ev = CreateSlicesDone{o, []string{fmt.Sprint("device-", o)}}
+		ev = CreateSlicesDone{Owner: o, Devices: []string{fmt.Sprint("device-", o)}}
 	case "carve-failed":
-		ev = CreateSlicesFailed{o, "the driver said no"}
+		ev = CreateSlicesFailed{Owner: o, Err: "the driver said no"}
 	case "freed":
 		ev = FreeDone{o}
 	case "free-failed":
-		ev = FreeFailed{o, "device busy"}
+		ev = FreeFailed{Owner: o, Err: "device busy"}
 	case "started":
 		ev = StartDone{o}
 	case "progress":
-		return Progress{o, "its image is fetched"}
+		return Progress{Owner: o, Message: "its image is fetched"}
 	case "start-failed":
-		ev = StartFailed{o, "no such program"}
+		ev = StartFailed{Owner: o, Err: "no such program"}
 	case "exited": // [code=] [signal=] [rebooted] [shutdown] [unsignalled] [ago=]
 		x := work.Exit{KilledExternally: d.HasArg("rebooted") || d.HasArg("shutdown"), BeforeStopSignal: d.HasArg("unsignalled")}
 		if d.HasArg("rebooted") {
@@ -294,23 +295,23 @@ func (s *scenario) answer(t *testing.T, d *datadriven.TestData) Event {
 		d.MaybeScanArgs(t, "code", &x.Code)
 		d.MaybeScanArgs(t, "signal", &x.Signal)
 		duration(t, d, "ago", &x.ReportDelay)
-		ev = ProcessExited{o, x}
+		ev = ProcessExited{Owner: o, Exit: x}
 	case "unclear":
-		ev = ProcessControlFailed{o, "no space left on device"}
+		ev = ProcessControlFailed{Owner: o, Err: "no space left on device"}
 	case "resized":
 		ev = ResizeDone{Owner: o}
 	case "resize-failed":
-		ev = ResizeFailed{o, "the driver said no"}
+		ev = ResizeFailed{Owner: o, Err: "the driver said no"}
 	case "suspended":
-		ev = SuspendDone{o, d.HasArg("pinned")}
+		ev = SuspendDone{Owner: o, Pinned: d.HasArg("pinned")}
 	case "suspend-failed":
-		ev = SuspendFailed{o, "the checkpoint failed"}
+		ev = SuspendFailed{Owner: o, Err: "the checkpoint failed"}
 	case "resumed":
 		ev = ResumeDone{o}
 	case "resume-failed":
-		ev = ResumeFailed{o, "the restore failed"}
+		ev = ResumeFailed{Owner: o, Err: "the restore failed"}
 	case "resume-refused":
-		ev = ResumeRefused{o, "the driver said no"}
+		ev = ResumeRefused{Owner: o, Err: "the driver said no"}
 	default:
 		return nil
 	}
@@ -344,7 +345,7 @@ func (s *scenario) used(t *testing.T, d *datadriven.TestData) Event {
 		if err != nil {
 			t.Fatal(err)
 		}
-		u.Samples = append(u.Samples, UsageSample{work.Owner{Task: id, Epoch: s.e.Task(id).Epoch}, took, compute, mem})
+		u.Samples = append(u.Samples, UsageSample{Owner: work.Owner{Task: id, Epoch: s.e.Task(id).Epoch}, Period: took, Compute: compute, MemMiB: mem})
 	}
 	return u
 }
@@ -356,7 +357,7 @@ func (s *scenario) obey(t *testing.T) string {
 		s.due = s.due[1:]
 		ev := SuccessEvent(c, c.GPUIDs)
 		if c.Action == work.Stop {
-			ev = ProcessExited{c.Owner, work.Exit{Code: 143, Signal: "SIGTERM"}}
+			ev = ProcessExited{Owner: c.Owner, Exit: work.Exit{Code: 143, Signal: "SIGTERM"}}
 		}
 		if ev == nil {
 			continue
@@ -582,7 +583,7 @@ func hostInfo(t *testing.T, line string) gpu.HostInfo {
 // cutAs returns the model with the static MIG layout that its name describes.
 func cutAs(e *Engine, name string) (gpu.Model, bool) {
 	key, layout, cut := strings.Cut(name, "-MIG-")
-	_, of := e.env.cluster.Model(key)
+	_, of := e.env.Cluster.Model(key)
 	if !cut || of == nil {
 		return gpu.Model{}, false
 	}

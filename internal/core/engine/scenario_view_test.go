@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/cockroachdb/datadriven"
+
+	"github.com/gpupool/gpupool/internal/core/engine/state"
 	"github.com/gpupool/gpupool/internal/core/gpu"
 	"github.com/gpupool/gpupool/internal/core/work"
 )
@@ -194,7 +196,7 @@ func (s *scenario) reserved(f ReservationSet) string {
 	if len(f.Parts) == 0 {
 		return fmt.Sprintf("the reservation for task %d is dropped", f.Task)
 	}
-	if len(gpusOf(f.Parts)) == 0 {
+	if len(state.GPUsOf(f.Parts)) == 0 {
 		return fmt.Sprintf("task %d keeps its turn", f.Task)
 	}
 	var parts []string
@@ -325,8 +327,8 @@ func (s *scenario) view(t *testing.T, d *datadriven.TestData) string {
 		if len(d.CmdArgs) > 0 {
 			pool = d.CmdArgs[0].Key
 		}
-		p := s.e.pools.byName[pool]
-		for w := p.queue.Walk(s.e.pools.rank(p)); ; w.SkipTask() {
+		p := s.e.pools.ByName[pool]
+		for w := p.Queue.Walk(s.e.pools.Rank(p)); ; w.SkipTask() {
 			_, x, ok := w.Next()
 			if !ok {
 				break
@@ -335,7 +337,7 @@ func (s *scenario) view(t *testing.T, d *datadriven.TestData) string {
 			fmt.Fprintf(&b, "%d %s %s, %s\n", x.ID, t.Spec.Tenant, t.Spec.Priority, t.Spec.Request)
 		}
 	case "kept":
-		for _, p := range s.e.pools.all {
+		for _, p := range s.e.pools.All {
 			for _, r := range p.Reservations {
 				fmt.Fprintln(&b, s.reserved(ReservationSet{Task: r.Task, At: r.At, Parts: r.Parts, ReclaimVictims: r.ReclaimVictims, OtherVictims: r.OtherVictims, Uncertain: r.Uncertain}))
 			}

@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/gpupool/gpupool/internal/core/engine/state"
 	"github.com/gpupool/gpupool/internal/core/gpu"
 	"github.com/gpupool/gpupool/internal/core/work"
 )
@@ -19,9 +20,9 @@ func TestTimeSlicedInstances(t *testing.T) {
 		t.Fatal("no layout")
 	}
 	cut[0].TimeSlicedReplica = true
-	p := &pool{prepartitioned: cut}
+	p := &state.Pool{Prepartitioned: cut}
 	for isolation, want := range map[work.Isolation]bool{work.IsolationDefault: true, work.IsolationAny: true, work.IsolationMIG: false} {
-		r := p.onPrepartitioned(work.Request{Profile: "1g.10gb", Isolation: isolation})
+		r := p.OnPrepartitioned(work.Request{Profile: "1g.10gb", Isolation: isolation})
 		if served := len(r.Models) == 1 && len(r.FractionalFits(cut[0])) == 1; served != want {
 			t.Errorf("isolation %q is granted as %+v", isolation, r)
 		}
@@ -29,14 +30,14 @@ func TestTimeSlicedInstances(t *testing.T) {
 }
 
 func TestClassDoesNotEscapeTimeLimit(t *testing.T) {
-	p := &pool{Pool: work.Pool{TimeLimits: []work.TimeLimit{
+	p := &state.Pool{Pool: work.Pool{TimeLimits: []work.TimeLimit{
 		{Tenants: []string{"staff"}},
 		{Class: work.Interactive, MaxIdle: 2 * time.Hour},
 		{Tenants: []string{"students"}, MaxRun: 8 * time.Hour},
 		{MaxRun: 72 * time.Hour},
 	}}}
 	for tenant, want := range map[string][2]time.Duration{"staff": {}, "students": {8 * time.Hour, 2 * time.Hour}, "others": {72 * time.Hour, 2 * time.Hour}} { // map order is irrelevant: the iterations are independent
-		if got := p.timeLimit(&work.Spec{Tenant: tenant, Class: work.Interactive}); got.MaxRun != want[0] || got.MaxIdle != want[1] {
+		if got := p.TimeLimit(&work.Spec{Tenant: tenant, Class: work.Interactive}); got.MaxRun != want[0] || got.MaxIdle != want[1] {
 			t.Errorf("%s: got %+v, want run and idle limits %v", tenant, got, want)
 		}
 	}

@@ -36,7 +36,7 @@ func newRulesLab(t *testing.T) membersLab {
 }
 
 func (l membersLab) changePool(change func(*work.Pool)) {
-	p := l.e.pools.byName["p"].Pool
+	p := l.e.pools.ByName["p"].Pool
 	change(&p)
 	l.step(SetPools{[]work.Pool{p}})
 }
@@ -201,7 +201,7 @@ func TestQuotaOfAGroup(t *testing.T) {
 		}
 	}
 	join := func(tenant string, groups ...string) {
-		l.step(SetGroups{Tenant: tenant, Groups: groups, Checked: []string{"@staff", "@students"}, File: file})
+		l.step(SetGroups{Tenant: tenant, Groups: groups, Checked: []string{"@staff", "@students"}, File: TenantFile(file)})
 	}
 	join("ann", "@students")
 	expect("an entry by name wins", "ann", 4)
@@ -216,7 +216,7 @@ func TestQuotaOfAGroup(t *testing.T) {
 	l.step(ConfigureTenants{Tenants: []work.Tenant{entry("*", 2)}, Refused: []string{"@students"}})
 	expect("the group's entry is bad", "bob", 1)
 	l.step(file)
-	l.step(SetGroups{Tenant: "bob", Owner: "someone else", File: file})
+	l.step(SetGroups{Tenant: "bob", Owner: "someone else", File: TenantFile(file)})
 	expect("the lookup was for an earlier owner", "bob", 1)
 	join("bob")
 	expect("he has left", "bob", 2)
@@ -238,8 +238,8 @@ func TestQuotaStaysUntilTheGroupsAreKnown(t *testing.T) {
 	l.step(file)
 	l.after(time.Minute, "queued queued", ofBob, ofEve)
 	l.refuses(ResetQuota{Tenant: "bob"}, "until its Unix groups can be looked up")
-	l.step(SetGroups{Tenant: "eve", Groups: students, Checked: students, File: file})
-	l.step(SetGroups{Tenant: "bob", Checked: students, File: file})
+	l.step(SetGroups{Tenant: "eve", Groups: students, Checked: students, File: TenantFile(file)})
+	l.step(SetGroups{Tenant: "bob", Checked: students, File: TenantFile(file)})
 	l.after(time.Minute, "running queued", ofBob, ofEve)
 }
 

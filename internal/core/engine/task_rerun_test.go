@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/gpupool/gpupool/internal/core/engine/control"
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
@@ -60,7 +61,7 @@ func TestRerunKeepsEachTasksSettings(t *testing.T) {
 		m.step(ChangeSpec{Task: first, MaxRuntime: new(3 * time.Hour)})
 		m.step(ChangeSpec{Task: first + 2, Priority: new(work.Low)})
 		m.pass(m.now.Add(2 * time.Hour))
-		lowered := m.e.pools.byName[m.e.Task(first).Spec.Pool].Pool
+		lowered := m.e.pools.ByName[m.e.Task(first).Spec.Pool].Pool
 		lowered.TimeLimits = []work.TimeLimit{{MaxRun: poolLimit}}
 		m.step(SetPools{Pools: []work.Pool{lowered}})
 		last := m.e.LastTask()
@@ -69,11 +70,11 @@ func TestRerunKeepsEachTasksSettings(t *testing.T) {
 			t.Fatal(err)
 		}
 		m.step(ev)
-		var got []OwnSettings
+		var got []control.OwnSettings
 		for x := range m.e.TasksAfter(last) {
-			got = append(got, OwnSettings{x.Spec.MaxRuntime, x.Spec.Priority})
+			got = append(got, control.OwnSettings{MaxRuntime: x.Spec.MaxRuntime, Priority: x.Spec.Priority})
 		}
-		want := []OwnSettings{{extended, work.Normal}, {time.Hour, work.Normal}, {time.Hour, work.Low}}
+		want := []control.OwnSettings{{MaxRuntime: extended, Priority: work.Normal}, {MaxRuntime: time.Hour, Priority: work.Normal}, {MaxRuntime: time.Hour, Priority: work.Low}}
 		if extended == 0 { // Every task exceeds the pool's limit.
 			want = nil
 		}

@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/gpupool/gpupool/internal/core/engine/state"
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
@@ -57,7 +58,7 @@ func TestRetentionSparesTheNeighbour(t *testing.T) {
 			t.Errorf("seed %d: %d tasks are retained, want about %d", seed, n, keep)
 		}
 		if m.e.PurgedUntil("ann") != 0 || m.e.PurgedUntil("bob") == 0 {
-			t.Errorf("seed %d: only Bob's history is cut, got %v", seed, m.e.taskStore.purgedUntil)
+			t.Errorf("seed %d: only Bob's history is cut, got %v", seed, m.e.taskStore.PurgedUntil)
 		}
 	}
 }
@@ -75,7 +76,7 @@ func TestRetentionOrder(t *testing.T) {
 	for _, want := range []work.TaskID{neverRan, old, ofLargest} {
 		m.runToEnd("bob")
 		if m.e.Task(want) != nil || len(m.e.Tasks()) != 6 {
-			t.Fatalf("task %d should be the next to go, but %v are left", want, m.e.taskStore.ended)
+			t.Fatalf("task %d should be the next to go, but %v are left", want, m.e.taskStore.Ended)
 		}
 	}
 }
@@ -85,8 +86,8 @@ func TestEarlierSnapshotKnowsThatItIsCut(t *testing.T) {
 	for range 5 {
 		m.runToEnd("ann")
 	}
-	s := snapshot{m.e.smallState(), m.e.bulkState()}
-	s.sort()
+	s := state.Snapshot{SmallState: m.e.smallState(), BulkState: m.e.bulkState()}
+	s.Sort()
 	s.PurgedUntil, s.Version = nil, 9
 	b, err := json.Marshal(s)
 	if err != nil {

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/gpupool/gpupool/internal/core/engine/control"
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
@@ -21,9 +22,9 @@ type ttlOracle struct {
 // see is called after each fact. Only the last call at each instant decides who is blocked from then on.
 func (o *ttlOracle) see(Fact) {
 	for _, id := range o.blocked {
-		o.waited[id] += o.e.env.now.Sub(o.at)
+		o.waited[id] += o.e.env.Now.Sub(o.at)
 	}
-	o.at, o.blocked = o.e.env.now, o.blocked[:0]
+	o.at, o.blocked = o.e.env.Now, o.blocked[:0]
 	holders, free := map[string]bool{}, false
 	for _, g := range o.e.GPUs() {
 		free = free || len(g.Allocations) == 0
@@ -99,7 +100,7 @@ func TestTTLCountsOtherTenants(t *testing.T) {
 
 // TestTTLInLargePool: where stopwatches are updated once a second, a TTL is off by no more than that.
 func TestTTLInLargePool(t *testing.T) {
-	const hosts = maxItemsForExactTTL/8 + 1
+	const hosts = control.MaxItemsForExactTTL/8 + 1
 	m := newHarness(1, Config{Models: testModels}, nil)
 	m.setUp(work.Pool{TTL: time.Hour}, hosts, 8, work.Tenant{Name: "a"}, work.Tenant{Name: "b"})
 	one := func(tenant string) work.Spec { return work.Spec{Tenant: tenant, Request: work.Request{GPUs: 1}} }
@@ -115,7 +116,7 @@ func TestTTLInLargePool(t *testing.T) {
 		t.Errorf("got %+v, want only the task behind another tenant to be expiring", x)
 	}
 	m.pass(start.Add(4 * time.Hour))
-	if x := m.e.Task(other); x.State != work.Expired || x.Ended.Sub(start) < time.Hour || x.Ended.Sub(start) > time.Hour+ttlResolution {
+	if x := m.e.Task(other); x.State != work.Expired || x.Ended.Sub(start) < time.Hour || x.Ended.Sub(start) > time.Hour+control.TTLResolution {
 		t.Errorf("the task behind another tenant is %s after %s", x.State, x.Ended.Sub(start))
 	}
 	if x := m.e.Task(own); x.State != work.Queued || x.QueueExpiresAt() != 0 {
@@ -136,8 +137,8 @@ func TestTasksInOrder(t *testing.T) {
 		got := slices.Collect(m.e.TasksBefore(from + 1))
 		slices.Reverse(got)
 		got = slices.AppendSeq(got, m.e.TasksAfter(from))
-		if !slices.Equal(got, all) || len(m.e.taskStore.ids) > 2*len(all) {
-			t.Fatalf("around task %d: got %d tasks from %d numbers, want %d", from, len(got), len(m.e.taskStore.ids), len(all))
+		if !slices.Equal(got, all) || len(m.e.taskStore.IDs) > 2*len(all) {
+			t.Fatalf("around task %d: got %d tasks from %d numbers, want %d", from, len(got), len(m.e.taskStore.IDs), len(all))
 		}
 	}
 }

@@ -1,0 +1,185 @@
+package book
+
+import (
+	"maps"
+	"slices"
+
+	"github.com/gpupool/gpupool/internal/core/engine/booking"
+	"github.com/gpupool/gpupool/internal/core/engine/place"
+	"github.com/gpupool/gpupool/internal/core/engine/state"
+	"github.com/gpupool/gpupool/internal/core/work"
+)
+
+// A booking keeps its GPUs empty from a day before it begins. Together with its tenant's tasks, that could be twice the
+// tenant's quota limit. Such a booking moves to GPUs that the tenant has anyway, which costs nobody anything. Where it
+// cannot move, the GPUs that the limit would not let it use are open to others (work.Booking.OpenGPUs).
+
+// EnforceLimits fits each booking of the next day to its tenant's quota limit, and reports whether any changed.
+// It follows a scheduling cycle, and walks all leases for each such booking of a tenant with limits.
+func (bp *Policy) EnforceLimits() (changed bool) {
+	if !slices.ContainsFunc(bp.pools.All, func(p *state.Pool) bool { return p.Scheduled }) {
+		return false
+	}
+	for _, b := range slices.Clone(bp.bookings.All()) {
+		changed = bp.enforceLimit(b) || changed
+	}
+	return changed
+}
+
+// enforceLimit stops no task: a booking that has begun gives up an open GPU that another tenant uses.
+func (bp *Policy) enforceLimit(b *booking.Entry) (changed bool) {
+	if b.All || !bp.beginsWithinADay(&b.Booking) || len(bp.bookings.GPUs(b)) < len(b.GPUs) {
+		return false
+	}
+	fitted := bp.fitToLimit(b.Booking)
+	const why = "other tenants' jobs started there while its tenant's tasks or bookings on other GPUs filled its quota limit"
+	taken := slices.DeleteFunc(slices.Clone(fitted.OpenGPUs), func(g int) bool { return !bp.outlastedByOthers(&fitted, g) })
+	if bp.Now >= b.From && len(taken) > 0 {
+		fitted.Shrink(taken, why)
+	}
+	switch {
+	case len(fitted.GPUs) == 0:
+		bp.End(b, fitted.Shrunk)
+	case slices.Equal(fitted.GPUs, b.GPUs) && slices.Equal(fitted.OpenGPUs, b.OpenGPUs):
+		return false
+	default:
+		bp.release(b, state.Booked{Booking: fitted})
+	}
+	return true
+}
+
+func (bp *Policy) beginsWithinADay(b *work.Booking) bool {
+	return b.From.Sub(bp.Now) <= place.DistantBooking
+}
+
+// fitToLimit returns a booking with the GPUs that it should have, and those of them that should be open.
+func (bp *Policy) fitToLimit(b work.Booking) work.Booking {
+	b.OpenGPUs = nil
+	if !bp.quota.HasLimits(b.Tenant) {
+		return b
+	}
+	kept, lasting := bp.keptByTenantOf(&b)
+	moved := bp.moveOnto(b, kept, true /* acrossHosts */)
+	if bp.countHosts(moved) > bp.countHosts(b.GPUs) { // A task's GPUs must be on one host.
+		moved = bp.moveOnto(b, kept, false /* acrossHosts */)
+	}
+	b.GPUs = moved
+
+	// The GPUs that others use go first, which spares their tasks.
+	excess := bp.beyondLimit(&b, lasting)
+	for _, isUsed := range []bool{true, false} {
+		for _, g := range slices.Backward(b.GPUs) {
+			if len(b.OpenGPUs) < excess && lasting[g] == 0 && bp.outlastedByOthers(&b, g) == isUsed {
+				b.OpenGPUs = append(b.OpenGPUs, g)
+			}
+		}
+	}
+	slices.Sort(b.OpenGPUs)
+	return b
+}
+
+// keptByTenantOf returns what a booking's tenant keeps from others by its tasks and its older bookings of the next day,
+// in thousandths by GPU. lasting is the part that it may still keep when b begins.
+func (bp *Policy) keptByTenantOf(b *work.Booking) (kept, lasting map[int]int) {
+	kept, lasting = map[int]int{}, map[int]int{}
+	add := func(g, milli int, lasts bool) {
+		kept[g] = min(kept[g]+milli, 1000)
+		if lasts {
+			lasting[g] = min(lasting[g]+milli, 1000)
+		}
+	}
+	for _, l := range bp.placer.Leases.ByKey { // map order is irrelevant: sums of whole numbers
+		if l.Tenant() != b.Tenant || l.Closing || l.Claim.Ended {
+			continue
+		}
+		lasts := bp.LatestReleaseTime(l.OwningTask) > b.From.Add(bp.Grace(l.OwningTask))
+		for _, p := range l.Parts {
+			for _, s := range slices.Concat(p.Slices, p.ParkedSlices) {
+				if p.Phase != state.PhaseFreed && bp.HostAt(p.Host).Up {
+					add(s.GPU, s.Milli, lasts)
+				}
+			}
+		}
+	}
+	for _, o := range bp.bookings.All() {
+		if o.Tenant == b.Tenant && o.ID < b.ID && !o.All && bp.beginsWithinADay(&o.Booking) {
+			for _, g := range bp.bookings.KeptGPUs(o) {
+				add(g, 1000, o.Overlaps(b))
+			}
+		}
+	}
+	return kept, lasting
+}
+
+// beyondLimit counts the GPUs of a booking of which its tenant could use no part while it keeps these others.
+func (bp *Policy) beyondLimit(b *work.Booking, others map[int]int) int {
+	model, total, ofModel := bp.GPUAt(b.GPUs[0]).Model, 0, 0
+	for g, milli := range others { // map order is irrelevant: sums of whole numbers
+		if slices.Contains(b.GPUs, g) {
+			continue
+		}
+		total += milli
+		if bp.GPUAt(g).Model == model {
+			ofModel += milli
+		}
+	}
+	limit := bp.quota.LimitMilli(b.Tenant)
+	for usable := range b.GPUs {
+		withNext := 1000*usable + 1
+		if limit > 0 && total+withNext > limit || !bp.quota.MayEverUse(b.Tenant, model, ofModel+withNext) {
+			return len(b.GPUs) - usable
+		}
+	}
+	return 0
+}
+
+// moveOnto exchanges a booking's GPUs for those that its tenant keeps anyway, until the two are within its limit.
+func (bp *Policy) moveOnto(b work.Booking, kept map[int]int, acrossHosts bool) []int {
+	b.GPUs = slices.Clone(b.GPUs)
+	targets := slices.Sorted(maps.Keys(kept))
+	for i, from := range slices.Backward(b.GPUs) {
+		if kept[from] > 0 || bp.beyondLimit(&b, kept) == 0 {
+			continue
+		}
+		for _, to := range targets {
+			if (acrossHosts || bp.GPUAt(to).Host == bp.GPUAt(from).Host) && bp.mayExchange(&b, from, to) {
+				b.GPUs[i] = to
+				break
+			}
+		}
+	}
+	slices.Sort(b.GPUs)
+	return b.GPUs
+}
+
+// mayExchange reports whether a booking can have one GPU for another without taking anything from other tenants.
+func (bp *Policy) mayExchange(b *work.Booking, from, to int) bool {
+	g, p := bp.GPUAt(to), bp.pools.ByName[b.Pool]
+	isLike := g.Model == bp.GPUAt(from).Model && bp.HostAt(g.Host).Pool == b.Pool && bp.InService(g)
+	if !isLike || slices.Contains(b.GPUs, to) || bp.outlastedByOthers(b, to) || slices.Contains(bp.placer.FloorGPUs(p), to) {
+		return false
+	}
+	if _, bookable := bp.availableAt(b, g); !bookable {
+		return false
+	}
+	staysBooked := slices.ContainsFunc(bp.bookings.All(), func(o *booking.Entry) bool { return o.ID != b.ID && slices.Contains(o.GPUs, from) })
+	if !staysBooked && bp.GPUAt(from).IsUnallocated() && !bp.placer.Leases.IsClaimed(from) {
+		return true // Any task that waits for the one GPU can have the other at once.
+	}
+	return !bp.reservedForOthers(b, to) && bp.guarantees.NonPreemptibleUsage().WhyCannotAdd(b.Tenant, bp.guarantees.WholeParts([]int{to}), 0) == ""
+}
+
+// outlastedByOthers reports whether another tenant's task may still hold a GPU when a booking begins.
+func (bp *Policy) outlastedByOthers(b *work.Booking, gpu int) bool {
+	return slices.ContainsFunc(bp.LeasesOnGPU(gpu), func(l *state.Lease) bool {
+		return l.Tenant() != b.Tenant && !l.Closing && bp.LatestReleaseTime(l.OwningTask) > b.From
+	})
+}
+
+func (bp *Policy) countHosts(gpus []int) int {
+	hosts := map[int]bool{}
+	for _, g := range gpus {
+		hosts[bp.GPUAt(g).Host] = true
+	}
+	return len(hosts)
+}
