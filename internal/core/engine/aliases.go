@@ -9,6 +9,8 @@ import (
 )
 
 // The engine's packages declare these types, and its callers use them.
+//
+//nolint:revive // Each has its comment where it is declared.
 type (
 	Expiry         = control.Expiry
 	TenantFile     = control.TenantFile
@@ -40,6 +42,8 @@ type (
 )
 
 // Each fact is declared by the package that applies it. Callers and the journal see one set.
+//
+//nolint:revive // Each has its comment where it is declared.
 type (
 	Booked                  = state.Booked
 	BookingEnded            = state.BookingEnded

@@ -21,7 +21,9 @@ import (
 // simulator uses the same memory for the next ones.
 type Event interface{ apply(*Engine) }
 
-// Each of these events is described in the package that handles it.
+// The packages that handle these events declare their fields.
+//
+//nolint:revive // Each has its comment where it is declared.
 type (
 	ResizeWorker         place.ResizeWorker
 	Inventory            lease.Inventory

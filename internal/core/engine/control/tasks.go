@@ -59,6 +59,7 @@ func (tc *Tasks) Cancel(t *state.Task, c Cancel) error {
 	return nil
 }
 
+// CancelAll cancels those of the tasks that have not ended.
 func (tc *Tasks) CancelAll(c CancelAll) {
 	for _, id := range c.Tasks {
 		if t, err := tc.ActiveTask(id); err == nil {

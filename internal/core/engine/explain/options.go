@@ -75,6 +75,7 @@ func (ex *Explainer) LongestLimitToStart(t *state.Task) time.Duration {
 	return limits[sort.Search(shortest, helps)]
 }
 
+// WouldStartWithLimit reports whether a queued task would start now if it had a time limit of that length.
 func (ex *Explainer) WouldStartWithLimit(t *state.Task, limit time.Duration) bool {
 	trial := *t
 	trial.Spec = new(*t.Spec)

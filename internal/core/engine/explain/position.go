@@ -10,21 +10,21 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// expectedOrder is the order in which a pool's queued tasks are expected to start. Each start lowers the rank of its
+// ExpectedOrder is the order in which a pool's queued tasks are expected to start. Each start lowers the rank of its
 // tenant's other tasks, so the ranks of one moment would put a whole sweep ahead of a colleague who is in fact next.
-type expectedOrder struct {
+type ExpectedOrder struct {
 	pools        *state.PoolStore
 	pool         *state.Pool
 	startedMilli map[string]int // by tenant, the tasks that all has yielded; they count as running
 }
 
 // NewExpectedOrder returns the order of p as it is now.
-func NewExpectedOrder(ps *state.PoolStore, p *state.Pool) expectedOrder {
-	return expectedOrder{ps, p, map[string]int{}}
+func NewExpectedOrder(ps *state.PoolStore, p *state.Pool) ExpectedOrder {
+	return ExpectedOrder{ps, p, map[string]int{}}
 }
 
 // all yields each task with the rank that it has when its turn comes. It uses the queue's one Walk.
-func (o expectedOrder) all() iter.Seq2[*state.Task, queue.Rank] {
+func (o ExpectedOrder) all() iter.Seq2[*state.Task, queue.Rank] {
 	return func(yield func(*state.Task, queue.Rank) bool) {
 		rank, milli := o.pools.RankAssuming(o.pool, o.startedMilli), map[*queue.SubQueue]int{}
 		for w := o.pool.Queue.Walk(rank); ; w.SkipTask() {
@@ -46,7 +46,7 @@ func (o expectedOrder) all() iter.Seq2[*state.Task, queue.Rank] {
 
 // WithReservations is like all, but a task that has a backfill reservation precedes those that cannot take it away. It
 // gets the next GPUs, whatever its rank has become.
-func (o expectedOrder) WithReservations() iter.Seq2[*state.Task, queue.Rank] {
+func (o ExpectedOrder) WithReservations() iter.Seq2[*state.Task, queue.Rank] {
 	ps := o.pools
 	return func(yield func(*state.Task, queue.Rank) bool) {
 		pending := o.pool.BackfillReservations()

@@ -13,17 +13,17 @@ import (
 // A server within its tenant's guarantee may pass that tenant's wide task (passesOwnGang). It never ends, so it can then
 // block that task for good. The tenant can end that by itself, if it is told. Notebooks and leases count as servers here.
 
-// ownServers is the servers of a queued task's own tenant, without whose end that task cannot start.
-type ownServers struct {
+// OwnServers is the servers of a queued task's own tenant, without whose end that task cannot start.
+type OwnServers struct {
 	Tasks    []*state.Task
 	areAlone bool // no other endless task is in its way
 }
 
-// OwnServersInTheWay finds the ownServers of a task that needs several GPUs. Any other task takes the next free one.
-func (ex *Explainer) OwnServersInTheWay(t *state.Task) ownServers {
+// OwnServersInTheWay finds the OwnServers of a task that needs several GPUs. Any other task takes the next free one.
+func (ex *Explainer) OwnServersInTheWay(t *state.Task) OwnServers {
 	holdsGPUs := ex.quota.Usage(t.Tenant()).Milli > 0
 	if !holdsGPUs || !t.InQueue || t.IsModelWorker() || t.Reservation() != nil || ex.MinMilli(t) <= 1000 {
-		return ownServers{}
+		return OwnServers{}
 	}
 	isOwnServer := func(l *state.Lease) bool {
 		return l.Tenant() == t.Tenant() && !ex.RunsToCompletion(l.OwningTask) && ex.Blocks(l, t) && ex.Now >= ex.EndlessFrom(l)
@@ -35,7 +35,7 @@ func (ex *Explainer) OwnServersInTheWay(t *state.Task) ownServers {
 		}
 	}
 	if len(all) == 0 {
-		return ownServers{}
+		return OwnServers{}
 	}
 	slices.SortFunc(all, func(a, b *state.Task) int { return int(a.ID) - int(b.ID) })
 
@@ -58,7 +58,7 @@ func (ex *Explainer) OwnServersInTheWay(t *state.Task) ownServers {
 	}
 	overLimit := ex.serversOverLimit(all, t)
 	if len(overLimit) == 0 && ex.placer.WhyBlocked(t).Code != "" {
-		return ownServers{}
+		return OwnServers{}
 	}
 	_, at := ex.FitAtLast(t, endIf(false /* ownServersEnd */), place.ByLimit)
 	var inTheWay []work.TaskID
@@ -68,7 +68,7 @@ func (ex *Explainer) OwnServersInTheWay(t *state.Task) ownServers {
 		inTheWay = ex.backfill.EndlessOn(t, parts)
 	}
 	all = slices.DeleteFunc(all, func(x *state.Task) bool { return !slices.Contains(inTheWay, x.ID) && !slices.Contains(overLimit, x) })
-	return ownServers{all, len(all) > 0 && at < state.Never && ex.placer.Guarantees.WhyForbiddenBySize(t).Code == ""}
+	return OwnServers{all, len(all) > 0 && at < state.Never && ex.placer.Guarantees.WhyForbiddenBySize(t).Code == ""}
 }
 
 // FitAtLast is like backfill.FitAlone, once bookings and parks are over.
@@ -92,7 +92,7 @@ func (ex *Explainer) serversOverLimit(servers []*state.Task, t *state.Task) []*s
 }
 
 // describe is a clause for a reason, or "".
-func (s ownServers) describe() string {
+func (s OwnServers) describe() string {
 	if len(s.Tasks) == 0 {
 		return ""
 	}
@@ -100,7 +100,7 @@ func (s ownServers) describe() string {
 }
 
 // names lists the servers as their users know them: a pod by its workload, as in Deployment/chat.
-func (s ownServers) names() string {
+func (s OwnServers) names() string {
 	const maxNamed = 5
 	var names []string
 	for _, t := range s.Tasks {

@@ -8,22 +8,22 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// exclusion is some GPUs that a task may not use, and the kind of claim or rule that keeps them from it.
-type exclusion struct {
+// Exclusion is some GPUs that a task may not use, and the kind of claim or rule that keeps them from it.
+type Exclusion struct {
 	By   Obstacle
 	GPUs []int
 }
 
 // Exclusions is the one answer to which GPUs a task may not use. Placement, reasons and views all ask it.
 // Reservations are not listed: they hold CPUs and memory too, so placement itself keeps them.
-func (pl *Placer) Exclusions(t *state.Task) [5]exclusion {
+func (pl *Placer) Exclusions(t *state.Task) [5]Exclusion {
 	var overLimit []int
 	if !t.IsParked() {
 		overLimit, _ = pl.overLimitGPUs(t)
 	} else if p := t.CurrentLease.Parts[0]; pl.needsOriginalGPUs(t) {
 		overLimit = slices.DeleteFunc(slices.Clone(pl.HostAt(p.Host).GPUs), p.HeldBeforeParking)
 	}
-	return [...]exclusion{
+	return [...]Exclusion{
 		{ByLimit, overLimit},
 		{ByBooking, pl.BookedGPUs(t)},
 		{ByParkedTask, pl.ForbiddenLentGPUs(t)},

@@ -11,6 +11,7 @@ import (
 // Obstacle is a kind of thing that keeps a task queued. It is finer than a reason code, which is part of the API.
 type Obstacle string
 
+// These are the obstacles.
 const (
 	ByNothing      Obstacle = "nothing" // it waits for the next scheduling pass
 	ByGate         Obstacle = "gate"    // a hold, a start time or a dependency

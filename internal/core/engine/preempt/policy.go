@@ -48,6 +48,7 @@ func NewPolicy(st *state.Step, s *state.Stores, pl *place.Placer, lc *lease.Life
 	}
 }
 
+// These bound the cost of searching for victims.
 const (
 	SearchInterval       = time.Minute     // between searches for a task that found no victim
 	UrgentSearchInterval = 5 * time.Second // used instead for a woken task, or while capacity is being released

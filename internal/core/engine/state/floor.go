@@ -20,6 +20,7 @@ func (FloorSet) Kind() string { return "pool.floor" }
 // Loan says whose GPUs a task was told at its start that it borrows.
 type Loan string
 
+// These are the kinds of loan.
 const (
 	FloorLoan Loan = "floor"
 	QuotaLoan Loan = "quota" // another tenant's guaranteed quota
