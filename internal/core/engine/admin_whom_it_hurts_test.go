@@ -22,7 +22,7 @@ type observed struct {
 
 func (ev observed) apply(e *Engine) {
 	ev.Event.apply(e)
-	*ev.warnings = e.out.Warnings
+	*ev.warnings = e.step.Out.Warnings
 }
 
 // Ann runs tasks 1 to 7 on eight GPUs. Bob's task 8 is queued for all eight, and his task 9 cannot be preempted.
@@ -114,7 +114,7 @@ func TestGuaranteesThatLeaveNoFloor(t *testing.T) {
 		return l.administer(SetTenant{work.Tenant{Name: tenant, GuaranteeGPUs: gpus}})
 	}
 	guarantee(work.ModelsTenant, 0)
-	l.step(FloorSet{Pool: "p", Floor: &work.Floor{GPUs: 1, Needed: 1, Request: work.Request{GPUs: 1}}})
+	l.step(SetFloor{Pool: "p", Floor: &work.Floor{GPUs: 1, Needed: 1, Request: work.Request{GPUs: 1}}})
 	if got := guarantee("ann", 2) + guarantee("bob", 1); got != "" {
 		t.Errorf("with a GPU left: %s", got)
 	}
