@@ -3,14 +3,12 @@ package events
 import (
 	"bytes"
 	"encoding/json"
-	"os"
-	"path/filepath"
-	"regexp"
 	"testing"
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/elastic"
 	"github.com/gpupool/gpupool/internal/core/engine"
+	"github.com/gpupool/gpupool/internal/core/engine/state"
 	"github.com/gpupool/gpupool/internal/core/gpu"
 	"github.com/gpupool/gpupool/internal/core/work"
 )
@@ -135,25 +133,10 @@ func TestText(t *testing.T) {
 			t.Errorf("%s: got %q, want %q", x.fact.Kind(), got, x.want)
 		}
 	}
-	sources, err := filepath.Glob("../../core/engine/*.go")
-	if err != nil {
-		t.Fatal(err)
-	}
-	kinds := 0
-	for _, file := range sources {
-		text, err := os.ReadFile(file)
-		if err != nil {
-			t.Fatal(err)
+	for kind := range state.FactTypes {
+		if !known[kind] {
+			t.Errorf("no test case for %s", kind)
 		}
-		for _, m := range regexp.MustCompile(`\) Kind\(\) string +\{ return "([^"]+)" \}`).FindAllStringSubmatch(string(text), -1) {
-			kinds++
-			if !known[m[1]] {
-				t.Errorf("no test case for %s (%s)", m[1], file)
-			}
-		}
-	}
-	if kinds < 30 {
-		t.Errorf("found %d kinds of facts in the engine: is this test looking at the right place?", kinds)
 	}
 }
 
