@@ -42,7 +42,7 @@ var table = []row{
 	{"core/engine/preempt", belowEngine + " core/engine/state core/engine/place core/engine/lease", "the cycle calls it"},
 	{"core/engine/explain", belowEngine + " core/engine/state core/engine/place", "it must not reach a component that emits facts"},
 	{"core/engine/idle", belowEngine + " core/engine/state core/engine/place core/engine/lease", "it acts on one running task at a time"},
-	{"core/engine/cycle", belowEngine + " core/engine/state core/engine/place core/engine/lease core/engine/preempt", "it places, preempts and reserves"},
+	{"core/engine/cycle", belowEngine + " core/engine/state core/engine/place core/engine/lease", "it preempts through an interface, which a baseline can replace"},
 	{"core/engine/book", belowEngine + " core/engine/state core/engine/place core/engine/lease", "it acts before the cycle"},
 	{"core/engine/control", belowEngine + " core/engine/state core/engine/place core/engine/lease core/engine/book core/engine/explain", "it handles requests, and leaves scheduling to the cycle"},
 
