@@ -8,11 +8,18 @@ import (
 	"slices"
 )
 
+// handedOut are the state's types that the engine's queries return by pointer.
+var handedOut = []string{"Task", "Lease", "Part", "Reservation"}
+
 // checkEngineState keeps the engine's state from all other packages. They get tasks and leases through the engine's aliases,
-// and may read what a snapshot has. They may assign none of it, nor use the other fields, which lead to the stores.
+// and may read what a snapshot has. They may assign none of it, nor use the other fields, which lead to the stores. No
+// method that they can call may assign a field either.
 func checkEngineState(t *tree) (found []violation) {
 	stored := t.stateFields()
 	for _, p := range t.pkgs {
+		if p.path == statePackage {
+			found = append(found, t.exportedMutators(p, stored)...)
+		}
 		if below(p.path, "core/engine") {
 			continue
 		}
@@ -49,6 +56,21 @@ func checkEngineState(t *tree) (found []violation) {
 	return found
 }
 
+// exportedMutators finds the exported methods of the handedOut types that assign one of their fields.
+func (t *tree) exportedMutators(p *pkg, fields map[*types.Var]bool) (found []violation) {
+	for fn := range p.functions() {
+		if !fn.Name.IsExported() || !slices.Contains(handedOut, receiverName(fn)) {
+			continue
+		}
+		for _, field := range assignedFields(t.check(p).info, fn) {
+			if _, isState := fields[field]; isState {
+				found = append(found, t.at(fn.Pos(), "any caller of the engine can call %s, which assigns %s: make it a function", fn.Name.Name, field.Name()))
+			}
+		}
+	}
+	return found
+}
+
 // stateFields tells for each field of the state's types that the engine hands out whether a snapshot has it.
 func (t *tree) stateFields() map[*types.Var]bool {
 	stored := map[*types.Var]bool{}
@@ -64,7 +86,7 @@ func (t *tree) stateFields() map[*types.Var]bool {
 		}
 	}
 	if i := slices.IndexFunc(t.pkgs, func(p *pkg) bool { return p.path == statePackage }); i >= 0 {
-		for _, name := range []string{"Task", "Lease", "Part", "Reservation"} {
+		for _, name := range handedOut {
 			if o := t.check(t.pkgs[i]).pkg.Scope().Lookup(name); o != nil {
 				add(o.Type())
 			}

@@ -24,7 +24,7 @@ func (ip *Policy) AddActivity(ev Activity) {
 	switch {
 	case t.CanCompute(): // It is running, so the activity can only restart its idle time.
 		if ip.activityDefersIdle(t) {
-			ip.reclassify(t, func(elastic.Thresholds) { t.UsageWindow().Touch(ip.Now) })
+			ip.reclassify(t, func(elastic.Thresholds) { usageWindow(t).Touch(ip.Now) })
 		}
 	case t.WakeRequested: // It is already waking, so there is nothing to do.
 	case !t.IsParked() && t.CurrentLease.Phase() != state.PhaseSuspending: // It is neither parked nor being parked, so it needs no wake.
@@ -41,8 +41,8 @@ func (ip *Policy) AddActivity(ev Activity) {
 // activityDefersIdle reports whether non-GPU activity keeps a task from counting as idle. It does only if being idle
 // would park the task, and only until the GPUs have been idle for the pool's MaxIdle limit.
 func (ip *Policy) activityDefersIdle(t *state.Task) bool {
-	limit := t.PoolLimit().MaxIdle           // 0 means no limit
-	since := t.UsageWindow().GPUsIdleSince() // 0 unless the GPUs are idle
+	limit := t.PoolLimit().MaxIdle          // 0 means no limit
+	since := usageWindow(t).GPUsIdleSince() // 0 unless the GPUs are idle
 	if limit > 0 && since != 0 && ip.Now.Sub(since) >= limit {
 		return false
 	}

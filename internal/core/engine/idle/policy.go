@@ -50,11 +50,19 @@ func (ip *Policy) AddSamples(samples []UsageSample) {
 	}
 	for _, p := range ip.pools.All {
 		for _, t := range slices.Clone(p.Idle) {
-			if ip.Now > t.UsageWindow().LastSampleAt().Add(staleUsage) {
+			if ip.Now > usageWindow(t).LastSampleAt().Add(staleUsage) {
 				ip.setUtilisation(t, elastic.Utilisation{Kind: elastic.Unknown, Since: ip.Now})
 			}
 		}
 	}
+}
+
+// usageWindow returns a task's recent samples. It is large, so it is allocated on first use.
+func usageWindow(t *state.Task) *elastic.Window {
+	if t.Window == nil {
+		t.Window = &elastic.Window{}
+	}
+	return t.Window
 }
 
 // addTaskSamples averages compute over a task's slices and sums memory. One busy slice keeps it from being idle.
@@ -110,7 +118,7 @@ func (ip *Policy) addTaskSamples(samples []UsageSample) {
 		if peakCompute >= thresholds.Idle {
 			thresholds.Idle = min(thresholds.Idle, compute)
 		}
-		t.UsageWindow().Add(ip.Now, period, compute, mem, thresholds.Idle)
+		usageWindow(t).Add(ip.Now, period, compute, mem, thresholds.Idle)
 	})
 }
 
@@ -118,7 +126,7 @@ func (ip *Policy) addTaskSamples(samples []UsageSample) {
 func (ip *Policy) addReportedLoad(t *state.Task, load float64) {
 	if t.CanCompute() {
 		ip.reclassify(t, func(thresholds elastic.Thresholds) {
-			t.UsageWindow().ReportLoad(ip.Now, load, thresholds.Idle)
+			usageWindow(t).ReportLoad(ip.Now, load, thresholds.Idle)
 		})
 	}
 }
@@ -127,7 +135,7 @@ func (ip *Policy) addReportedLoad(t *state.Task, load float64) {
 func (ip *Policy) reclassify(t *state.Task, addSample func(elastic.Thresholds)) {
 	thresholds := elastic.ThresholdsOf(t.Pool.Elastic)
 	addSample(thresholds)
-	if u := thresholds.Classify(t.UsageWindow(), ip.Now, t.Utilisation); u.Changed(t.Utilisation) {
+	if u := thresholds.Classify(usageWindow(t), ip.Now, t.Utilisation); u.Changed(t.Utilisation) {
 		ip.setUtilisation(t, u)
 	}
 }

@@ -114,14 +114,6 @@ func (t *Task) Suspended() bool {
 	return t.IsParked() || t.IsRunning() && t.CurrentLease != nil && !t.CanCompute()
 }
 
-// UsageWindow returns the task's recent samples. It is large, so it is allocated on first use.
-func (t *Task) UsageWindow() *elastic.Window {
-	if t.Window == nil {
-		t.Window = &elastic.Window{}
-	}
-	return t.Window
-}
-
 // CanCompute reports whether the task runs and is not suspended.
 func (t *Task) CanCompute() bool {
 	return t.IsRunning() &&

@@ -129,7 +129,7 @@ type taskCaches struct {
 	NextPreemptAt            work.Time       `json:"-"` // limits the rate of searches for victims
 	FailedSearch             FailedSearch    `json:"-"`
 	TTL                      TTLUse          `json:"-"`
-	Window                   *elastic.Window `json:"-"` // see UsageWindow
+	Window                   *elastic.Window `json:"-"` // see usageWindow in package idle
 	UnjournaledUsage         *work.Usage     `json:"-"` // GPU samples that no exit has journaled yet
 	ExpectedEnd, PredictedAt work.Time       `json:"-"` // see predictor.ExpectedEnd
 }
