@@ -18,7 +18,7 @@ import (
 )
 
 // Policy grants and enforces advance reservations. Until a booking starts, other tenants may
-// use its GPUs (placer.latestStart). Tasks that are still there are warned and then preempted. Each
+// use its GPUs (Placer.LatestStart). Tasks that are still there are warned and then preempted. Each
 // GPU that its tenant does not use is released.
 type Policy struct {
 	*state.Step
@@ -380,7 +380,7 @@ func (bp *Policy) availableAt(b *work.Booking, g *placement.GPU) (at work.Time, 
 }
 
 // preemptorWouldOverlap reports whether a GPU is being freed for another tenant's task that could still run when b begins.
-// That task starts there whatever is booked (placer.mayStartLate), so it counts like one that has started.
+// That task starts there whatever is booked (Placer.mayStartLate), so it counts like one that has started.
 func (bp *Policy) preemptorWouldOverlap(b *work.Booking, gpu int) bool {
 	return slices.ContainsFunc(bp.pools.ByName[b.Pool].Reservations, func(r *state.Reservation) bool {
 		t := bp.Tasks[r.Task]

@@ -22,7 +22,7 @@ const (
 // endedGroup is what is purged as a whole: one task, or an array, whose result depends on every task.
 type endedGroup struct {
 	last     *state.Task // the one that ended last
-	position int         // of last, in taskStore.ended
+	position int         // of last, in TaskStore.Ended
 	size     int         // ended tasks
 	ran      bool        // some task may have left output
 	busy     bool        // some task still holds resources or has a pending webhook

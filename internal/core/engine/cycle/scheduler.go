@@ -13,7 +13,7 @@ import (
 // (preempt/victims.go), then to reserve GPUs for it (reservation.go). A queue consists of sub-queues of
 // equivalent tasks, so that if the first does not fit, the rest can be skipped.
 //
-// A pool has a reservation for each task that waits for its victims to leave (Reservation.preempts), and a backfill
+// A pool has a reservation for each task that waits for its victims to leave (Reservation.Preempts), and a backfill
 // reservation for its first task, which waits for tasks to end by themselves. Suspending a reservation lets placement
 // see its GPUs, and enforcing it hides them again.
 //
@@ -48,7 +48,7 @@ func NewScheduler(st *state.Step, s *state.Stores, pl *place.Placer, lc *lease.L
 	return sc
 }
 
-// preemptionPolicy is the scheduler's view of the preemption type, which documents these methods.
+// preemptionPolicy is the scheduler's view of preempt.Policy, which documents these methods.
 type preemptionPolicy interface {
 	MayClaimQuota(*state.Task) bool
 	PreemptFor(*state.Task) bool
@@ -286,7 +286,7 @@ func (sc *Scheduler) wakeDespitePreemptors(t *state.Task) bool {
 }
 
 // tryPlaceOverriding is like tryPlace, but suspends t's own backfill reservation. If t fits nowhere else, it also suspends
-// those that t may take from their owners. The caller must pass the suspended reservations to reserver.restore.
+// those that t may take from their owners. The caller must pass the suspended reservations to Reserver.restore.
 func (sc *Scheduler) tryPlaceOverriding(t *state.Task) (result outcome, suspended []*state.Reservation) {
 	if own := t.Reservation(); own != nil && !own.Preempts() {
 		sc.SuspendReservation(own)

@@ -54,7 +54,7 @@ func (es *Estimator) addHostRelease(t *state.Task, simulations ...*simulation) w
 	return at
 }
 
-// ExpectedStart is placer.ExpectedStart, without the guess that a reservation makes for the holders of CPUs and memory.
+// ExpectedStart is Placer.ExpectedStart, without the guess that a reservation makes for the holders of CPUs and memory.
 func (es *Estimator) ExpectedStart(r *state.Reservation) work.Time {
 	at := es.placer.ExpectedStart(r)
 	if at == 0 || r.Preempts() {

@@ -18,7 +18,7 @@ type NextGPU struct {
 	Start      StartEstimate // if it had to wait for running tasks to end; without Late
 }
 
-// AheadOfNewTask counts the queued tasks that would rank before a new one. It mirrors PoolStore.rank.
+// AheadOfNewTask counts the queued tasks that would rank before a new one. It mirrors PoolStore.Rank.
 func AheadOfNewTask(ps *state.PoolStore, p *state.Pool, tenant string, guaranteed bool) (ahead int) {
 	// One more active tenant lowers the others' fair shares, so all are ranked in a copy of the pool.
 	joined := *p

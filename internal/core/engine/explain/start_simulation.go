@@ -95,7 +95,7 @@ type subQueueRequest struct {
 	unschedulable bool  // it needs no GPU or is blocked, and gets no estimate
 	blocked       bool  // it could run, but a quota limit or a reserve stops it for now
 
-	hostFreeAt work.Time // see estimator.hostFreeAt; 0 if it was not computed
+	hostFreeAt work.Time // see Estimator.hostFreeAt; 0 if it was not computed
 }
 
 // run ends and starts tasks in time order. With allowBackfill, tasks that fit start ahead of those that do not.

@@ -17,7 +17,7 @@ type Cause struct {
 	Obstacle place.Obstacle
 }
 
-// WhyWaiting puts a queued task through the tests of scheduler.tryPlace, and reports the first that it fails.
+// WhyWaiting puts a queued task through the tests of Scheduler.tryPlace, and reports the first that it fails.
 func (ex *Explainer) WhyWaiting(t *state.Task) Cause {
 	why := ex.FirstObstacle(t)
 	why.Msg += ex.OwnServersInTheWay(t).describe()

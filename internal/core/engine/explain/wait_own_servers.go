@@ -71,7 +71,7 @@ func (ex *Explainer) OwnServersInTheWay(t *state.Task) OwnServers {
 	return OwnServers{all, len(all) > 0 && at < state.Never && ex.placer.Guarantees.WhyForbiddenBySize(t).Code == ""}
 }
 
-// FitAtLast is like backfill.FitAlone, once bookings and parks are over.
+// FitAtLast is like Backfill.FitAlone, once bookings and parks are over.
 func (ex *Explainer) FitAtLast(t *state.Task, end func(*state.Lease) work.Time, lifted ...place.Obstacle) ([]work.Part, work.Time) {
 	return ex.backfill.FitAlone(t, end, append(lifted, place.ByBooking, place.ByParkedTask)...)
 }

@@ -102,7 +102,7 @@ func (lc *Lifecycle) Close(l *state.Lease, nextState work.State, reason work.Rea
 		before = append(before, p.Phase)
 	}
 	if !l.Closing {
-		l.Notice.ClosedWithoutSignalAt = lc.Now // Lease.finished needs this to recognise an exit before the stop signal.
+		l.Notice.ClosedWithoutSignalAt = lc.Now // Lease.Finished needs this to recognise an exit before the stop signal.
 	}
 
 	// A task that loses its host after the state Starting may already have run. If it is the on-end command of another

@@ -21,7 +21,7 @@ type Guarantees struct {
 	Leases   *state.LeaseStore
 
 	cached   *quota.NonPreemptibleUsage
-	cachedAt uint64 // env.FactsApplied when cached was computed
+	cachedAt uint64 // Env.FactsApplied when cached was computed
 }
 
 // NewGuarantees takes the stores and components that it uses.

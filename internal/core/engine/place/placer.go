@@ -348,7 +348,7 @@ func (pl *Placer) MayUseBooked(t *state.Task, b *booking.Entry) bool {
 		pl.Now < b.From && (pl.Now <= pl.LatestStart(t, b) || pl.mayStartLate(t, b))
 }
 
-// mayStartLate reports whether t may start on a booking's GPUs after latestStart. It may if it was parked on those
+// mayStartLate reports whether t may start on a booking's GPUs after LatestStart. It may if it was parked on those
 // GPUs, or if tasks there have already been preempted for it. t is itself preempted if it still runs when the booking
 // begins.
 func (pl *Placer) mayStartLate(t *state.Task, b *booking.Entry) bool {

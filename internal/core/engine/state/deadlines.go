@@ -10,8 +10,8 @@ import (
 
 // Deadlines derives timers from the state of tasks, leases and pools.
 //
-// Timers are never cancelled. A change of state just adds a new timer, and isCurrent discards those that no longer match
-// the state. A lease is a task's allocation. To park a task is to suspend it and lend its GPUs until it is woken.
+// Timers are never cancelled. A change of state just adds a new timer, and Engine.isCurrent discards those that no longer
+// match the state. A lease is a task's allocation. To park a task is to suspend it and lend its GPUs until it is woken.
 type Deadlines struct {
 	*Env
 }

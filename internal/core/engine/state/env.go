@@ -30,8 +30,8 @@ type Env struct {
 	Cfg          Config
 	Now          work.Time
 	Cluster      *placement.Cluster // inventory maintains its hardware, LeaseStore its allocations
-	Tasks        taskIndex          // maintained by taskStore
-	Arrays       arrayIndex         // maintained by taskStore
+	Tasks        taskIndex          // maintained by TaskStore
+	Arrays       arrayIndex         // maintained by TaskStore
 	Timers       timer.Heap
 	FactsApplied uint64 // number of state changes (facts) so far; used to invalidate caches
 
@@ -42,11 +42,11 @@ type Env struct {
 	CopyRates map[string]elastic.CopyRate // by host, as measured while parking; maintained by LeaseStore
 
 	// No deadline is enforced before RecoveryGraceEnd, since a process may have exited while the server was down.
-	// Between recovery and the first Step it holds the sentinel value never.
+	// Between recovery and the first Step it holds the sentinel Never.
 	RecoveryGraceEnd work.Time
 }
 
-// Step is env plus the ability to emit facts and commands. Stores and read-only policies do not have it.
+// Step is Env plus the ability to emit facts and commands. Stores and read-only policies do not have it.
 type Step struct {
 	Env
 	Out    Output
@@ -125,7 +125,7 @@ func (en *Env) MustPart(o work.Owner) (*Lease, *Part) {
 	return l, p
 }
 
-// PartOfProcess is like part, but o identifies a process. The two differ after a task was parked and woken: the process
+// PartOfProcess is like Part, but o identifies a process. The two differ after a task was parked and woken: the process
 // keeps its original epoch, while the task has a new lease with a later one.
 func (en *Env) PartOfProcess(o work.Owner) (*Lease, *Part) {
 	t := en.Tasks[o.Task]
@@ -194,7 +194,7 @@ func (en *Env) MinMilli(t *Task) int { return en.Cluster.MinMilli(t.Pool.Name, t
 func (en *Env) Grace(t *Task) time.Duration { return en.Cfg.GraceOf(t.Spec) }
 
 // LatestReleaseTime returns the latest time at which a task releases its resources, given its time limit and grace
-// period. A task that is not running is assumed to start now. Without a time limit it returns the sentinel never.
+// period. A task that is not running is assumed to start now. Without a time limit it returns the sentinel Never.
 func (en *Env) LatestReleaseTime(t *Task) work.Time {
 	if t.RunTimeLimit() == 0 || t.Spec.IsExternalLease() {
 		return Never

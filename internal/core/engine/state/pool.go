@@ -23,7 +23,7 @@ type Pool struct {
 	Queue             queue.Queue       `json:"-"`
 	Waiting           int               `json:"-"` // queued tasks, including held, deferred and dependent ones
 	QueuedWithoutGPU  int               `json:"-"`
-	NeedsPass         bool              `json:"-"` // the whole queue must be scheduled in this Step; see passTriggers
+	NeedsPass         bool              `json:"-"` // the whole queue must be scheduled in this Step; see PassTriggers
 	Arrivals          []work.TaskID     `json:"-"` // tasks enqueued since the last pass
 	Scheduled         bool              `json:"-"` // it was scheduled in this Step, so other pools may borrow
 	Shares            *quota.Shares     `json:"-"`
@@ -35,7 +35,7 @@ type Pool struct {
 	BackfillSubQueues []*queue.SubQueue `json:"-"` // sub-queues whose first task did not fit in this pass
 	SearchedHosts     int               `json:"-"` // by the searches for a reservation that failed in this pass
 	PassRestarts      uint64            `json:"-"` // see PoolStore.RestartPass
-	number            int               // index in PoolStore.all
+	number            int               // index in PoolStore.All
 
 	Idle           taskSet     `json:"-"`
 	Resizable      taskSet     `json:"-"` // running tasks that may be resized or moved
@@ -45,7 +45,7 @@ type Pool struct {
 	FailedReclaim  [3]uint64   `json:"-"` // the state in which Engine.Reclaim last found nothing
 	FloorCache     struct {
 		GPUs []int  `json:"-"`
-		At   uint64 `json:"-"` // 1 + env.FactsApplied when placer.FloorGPUs computed it
+		At   uint64 `json:"-"` // 1 + Env.FactsApplied when Placer.FloorGPUs computed it
 	} `json:"-"`
 }
 

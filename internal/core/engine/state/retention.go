@@ -6,7 +6,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// AnyTenant is the key of taskStore.PurgedUntil for tasks whose tenants are not known.
+// AnyTenant is the key of TaskStore.PurgedUntil for tasks whose tenants are not known.
 const AnyTenant = ""
 
 // restorePurgedUntil also reads snapshots of 0.9.0 and earlier, which do not say what was purged. Those releases purged

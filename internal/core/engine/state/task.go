@@ -12,8 +12,8 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// Task is a unit of work and its state. The exported fields are stored in snapshots; do not rename their JSON keys.
-// taskStore maintains the fields declared here, and the comment on each embedded struct says which component maintains
+// Task is a unit of work and its state. The fields with a JSON key are stored in snapshots; do not rename those keys.
+// TaskStore maintains the fields declared here, and the comment on each embedded struct says which component maintains
 // it.
 //
 // A lease is one allocation of a task, numbered by its epoch. An external task has no command: a client uses its lease
@@ -120,7 +120,7 @@ type leaseState struct {
 	CutShortEpoch uint32 `json:"cut_short,omitempty"` // the last attempt that was killed at the end of its grace period
 
 	CurrentLease *Lease `json:"-"` // nil while queued and after the end
-	NewestLease  *Lease `json:"-"` // its newest lease that still holds resources; see Lease.older
+	NewestLease  *Lease `json:"-"` // its newest lease that still holds resources; see Lease.Older
 }
 
 // taskCaches are filled by policies and are not stored. Any component may reset one.
@@ -131,7 +131,7 @@ type taskCaches struct {
 	TTL                      TTLUse          `json:"-"`
 	Window                   *elastic.Window `json:"-"` // see usageWindow in package idle
 	UnjournaledUsage         *work.Usage     `json:"-"` // GPU samples that no exit has journaled yet
-	ExpectedEnd, PredictedAt work.Time       `json:"-"` // see predictor.ExpectedEnd
+	ExpectedEnd, PredictedAt work.Time       `json:"-"` // see Predictor.ExpectedEnd
 }
 
 // Backfill marks a task that started on capacity which was reserved for another.

@@ -8,7 +8,7 @@ import (
 )
 
 // A task's limits depend only on its spec and its pool's configuration, and never on the hardware. Otherwise a new card
-// could shorten a running job. admission.AddDefaults therefore narrows a request to the kinds that it could get.
+// could shorten a running job. Admission.AddDefaults therefore narrows a request to the kinds that it could get.
 
 // TimeLimit returns the run and idle limits for a task. One that accepts several kinds of GPU has the shortest of their
 // limits, wherever it runs. The result's Kind is set if the rule that decides MaxRun names one.
