@@ -7,14 +7,27 @@ import (
 	"github.com/gpupool/gpupool/internal/core/engine/state"
 )
 
-// The engine's packages share fields by exporting them. Without a tag, such a field would enter the snapshots.
+// The engine's packages share fields by exporting them. Without a tag, such a field would enter the snapshots or the journal.
 func TestEachExportedFieldSaysWhetherItIsStored(t *testing.T) {
-	for _, stored := range []any{state.Task{}, state.Lease{}, state.Part{}, state.PoolState{}, state.Reservation{}} {
-		typ := reflect.TypeOf(stored)
-		for _, f := range reflect.VisibleFields(typ) {
-			if f.IsExported() && !f.Anonymous && f.Tag.Get("json") == "" {
-				t.Errorf(`%s.%s has no tag: give it a key, or json:"-"`, typ, f.Name)
+	snapshot := reflect.TypeFor[state.Snapshot]()
+	var check func(reflect.Type)
+	check = func(typ reflect.Type) {
+		switch kind := typ.Kind(); {
+		case kind == reflect.Pointer || kind == reflect.Slice || kind == reflect.Map:
+			check(typ.Elem())
+		case kind == reflect.Struct && typ.PkgPath() == snapshot.PkgPath():
+			for f := range typ.Fields() {
+				switch tag := f.Tag.Get("json"); {
+				case f.IsExported() && !f.Anonymous && tag == "":
+					t.Errorf(`%s.%s has no tag: give it a key, or json:"-"`, typ, f.Name)
+				case (f.IsExported() || f.Anonymous) && tag != "-":
+					check(f.Type)
+				}
 			}
 		}
+	}
+	check(snapshot)
+	for _, fact := range state.FactTypes {
+		check(fact)
 	}
 }
