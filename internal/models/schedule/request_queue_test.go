@@ -29,12 +29,14 @@ func TestTokenTimeIsLearnedFromStreams(t *testing.T) {
 // a guess, which must not pass for that.
 func TestBatchShrinksOnlyIfTheModelCanKeepItsPace(t *testing.T) {
 	for pace, shrinks := range map[string]bool{"20ms": true, "45ms": true, "60ms": false, "150ms": false, "250ms": false} {
-		w := playing(t, "a", "worker 1 awake=a; ask a 1 then=1s; over 1; ask a 2"+strings.Repeat("; tokens 2 1 then="+pace, 40))
-		for id := 3; id < 35; id++ {
-			w.play(t, fmt.Sprint("ask a ", id))
+		for _, reports := range []int{2, 10, 40} { // The first is a smoke test just before a load test.
+			w := playing(t, "a", "worker 1 awake=a; ask a 1 then=1s; over 1; ask a 2"+strings.Repeat("; tokens 2 1 then="+pace, reports))
+			for id := 3; id < 35; id++ {
+				w.play(t, fmt.Sprint("ask a ", id))
+			}
+			w.play(t, strings.Repeat("tokens 2 1 then=300ms; ", 20)+"usage 1 a kv=10")
+			unittest.Equal(t, fmt.Sprintf("the batch shrinks, after %d tokens of %s", reports, pace), w.s.engine(1, "a").admissionLimit > 0, shrinks)
 		}
-		w.play(t, strings.Repeat("tokens 2 1 then=300ms; ", 20)+"usage 1 a kv=10")
-		unittest.Equal(t, "the batch shrinks, after tokens of "+pace, w.s.engine(1, "a").admissionLimit > 0, shrinks)
 	}
 }
 
