@@ -35,6 +35,8 @@ type duel struct {
 	reportError float64                 // in points
 	addedWait   time.Duration           // the longest, of the requests outside batches
 
+	uncheckedUntil time.Time // the end of a long answer whose model's pause had not been checked
+
 	mu       sync.Mutex
 	outcomes []outcome
 }

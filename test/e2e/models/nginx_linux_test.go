@@ -14,6 +14,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -49,6 +50,7 @@ func TestSameAsNginx(t *testing.T) {
 		t.Logf("%v; report differs by at most %.1f points", counts, worst)
 		exemptions.Use(t, "killed-streams", counts["exempt: stream of a killed engine"])
 		exemptions.Use(t, "resent-backlogs", counts["exempt: backlog sent again"])
+		exemptions.Use(t, "unchecked-pauses", counts["exempt: wait for a model that has never slept"])
 	})
 	for seed := range runs {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
@@ -197,6 +199,25 @@ func (d *duel) send(key openAIClient, model string, tokens int) {
 	d.outcomes = append(d.outcomes, o)
 }
 
+// sendLong sends a long answer, and notes its end if its model had never slept, and so could not be paused.
+func (d *duel) sendLong(key openAIClient, model string, tokens int) {
+	var neverSlept atomic.Bool
+	defer time.AfterFunc(maxAddedWait/2, func() { neverSlept.Store(len(d.events("sleep", model)) == 0) }).Stop()
+	d.send(key, model, tokens)
+	if neverSlept.Load() {
+		d.uncheckedUntil = time.Now()
+	}
+}
+
+// judgedWait is a request's added wait, but at most the part after uncheckedUntil.
+func (d *duel) judgedWait(o outcome) time.Duration {
+	if o.addedWait <= maxAddedWait || d.uncheckedUntil.IsZero() {
+		return o.addedWait
+	}
+	d.counts["exempt: wait for a model that has never slept"]++
+	return min(o.addedWait, o.began.Add(o.tokens.First).Sub(d.uncheckedUntil))
+}
+
 // play runs chat clients and batches through the events, and returns the violations.
 func (d *duel) play(events ...func(*duel)) []string {
 	before := d.report()
@@ -221,7 +242,7 @@ func (d *duel) play(events ...func(*duel)) []string {
 	if d.rand.IntN(3) == 0 {
 		model, tokens := d.models[d.rand.IntN(len(d.models))], map[bool]int{false: 100, true: 3000}[atFullSize()] // 4 s or 2 minutes
 		d.counts["long answer"]++
-		clients.Go(func() { d.send(people, model, tokens) })
+		clients.Go(func() { d.sendLong(people, model, tokens) })
 	}
 	for _, event := range events {
 		model := d.models[d.rand.IntN(len(d.models))]
@@ -251,7 +272,7 @@ func (d *duel) judge(before apitype.ModelReport) (violations []string) {
 	var good float64
 	for _, o := range d.outcomes {
 		killed := d.killedAt[o.model]
-		d.addedWait = max(d.addedWait, o.addedWait)
+		d.addedWait = max(d.addedWait, d.judgedWait(o))
 		d.counts["exempt: backlog sent again"] += min(o.retries, 1)
 		switch {
 		case o.theirs != nil:
