@@ -50,7 +50,7 @@ func TestSameAsNginx(t *testing.T) {
 		t.Logf("%v; report differs by at most %.1f points", counts, worst)
 		exemptions.Use(t, "killed-streams", counts["exempt: stream of a killed engine"])
 		exemptions.Use(t, "resent-backlogs", counts["exempt: backlog sent again"])
-		exemptions.Use(t, "unchecked-pauses", counts["exempt: wait for a model that has never slept"])
+		exemptions.Use(t, "unchecked-pauses", counts["exempt: wait for an unchecked model"])
 	})
 	for seed := range runs {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
@@ -199,12 +199,12 @@ func (d *duel) send(key openAIClient, model string, tokens int) {
 	d.outcomes = append(d.outcomes, o)
 }
 
-// sendLong sends a long answer, and notes its end if its model had never slept, and so could not be paused.
+// sendLong sends a long answer, and notes its end if its model had never slept and woken, and so could not be paused.
 func (d *duel) sendLong(key openAIClient, model string, tokens int) {
-	var neverSlept atomic.Bool
-	defer time.AfterFunc(maxAddedWait/2, func() { neverSlept.Store(len(d.events("sleep", model)) == 0) }).Stop()
+	var neverWoke atomic.Bool
+	defer time.AfterFunc(maxAddedWait/2, func() { neverWoke.Store(len(d.events("wake", model)) == 0) }).Stop()
 	d.send(key, model, tokens)
-	if neverSlept.Load() {
+	if neverWoke.Load() {
 		d.uncheckedUntil = time.Now()
 	}
 }
@@ -214,7 +214,7 @@ func (d *duel) judgedWait(o outcome) time.Duration {
 	if o.addedWait <= maxAddedWait || d.uncheckedUntil.IsZero() {
 		return o.addedWait
 	}
-	d.counts["exempt: wait for a model that has never slept"]++
+	d.counts["exempt: wait for an unchecked model"]++
 	return min(o.addedWait, o.began.Add(o.tokens.First).Sub(d.uncheckedUntil))
 }
 
