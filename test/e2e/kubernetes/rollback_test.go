@@ -1,6 +1,7 @@
 package kubernetes
 
 import (
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -26,7 +27,7 @@ func (c guideCluster) follow(heading string, block int, env ...string) {
 	chart, err := filepath.Abs(deployDir)
 	harness.Must(c.T, err)
 	cmd := exec.CommandContext(c.ctx, "bash", "-ec", strings.ReplaceAll(commands, "deploy/kubernetes", chart))
-	cmd.Dir = c.T.TempDir()
+	cmd.Dir = c.real.Scratch // A later block reads an earlier one's files.
 	cmd.Env = slices.Concat(c.real.Helm().Env, env, []string{"PATH=" + filepath.Dir(nodetest.Tool(c.T, "helm")) + ":" + os.Getenv("PATH")})
 	c.T.Log(harness.Run(cmd).OK(c.T))
 }
@@ -75,6 +76,64 @@ func TestKubernetesRestore(t *testing.T) {
 	c.until("the Job that is newer than the backup has a task", func() bool { return c.task(c.Client("http://"+c.Addr), "Job/later").State == "running" })
 	if !stillRuns() {
 		t.Error("the restore ended a Job that had started after the backup")
+	}
+}
+
+// TestKubernetesLostJournal runs the guide's commands for restoring a backup onto a new volume.
+func TestKubernetesLostJournal(t *testing.T) {
+	t.Parallel()
+	c := newGuideCluster(t, controlplane.DefaultVersion())
+	c.real.AddVolume(c.real.Nodes[0])
+	c.helm("install", "gpupool", deployDir, "--create-namespace", "--set", "image=gpupool")
+	pool := c.connect()
+	c.manageNamespace("research")
+	taskRuns, earlierRuns := c.startTask(pool, "1"), c.startJob("earlier")
+	c.follow("## Upgrade and roll back", 0)
+	laterRuns := c.startJob("later")
+	c.real.AddVolume(c.real.Nodes[0])
+	c.follow("### A lost journal", 0, "IMAGE=gpupool")
+	c.until("the server is back", func() bool { return c.serverAddress(c.ctx) != "" })
+	for _, name := range []string{"long", "Job/earlier", "Job/later"} {
+		c.until(name+" has a running task", func() bool { return c.task(pool, name).State == "running" })
+	}
+	if !taskRuns() || !earlierRuns() || !laterRuns() {
+		t.Errorf("the restore ended a pod:\n%s", c.real.Describe())
+	}
+}
+
+// TestKubernetesRollbackWithNewSettings goes back to 0.13.0, which knows neither a key of the configuration nor Jobs that are
+// suspended in the queue.
+func TestKubernetesRollbackWithNewSettings(t *testing.T) {
+	t.Parallel()
+	const guide = "## Upgrade and roll back"
+	c := newGuideCluster(t, controlplane.DefaultVersion())
+	c.real.AddVolume(c.real.Nodes[0])
+	c.helm("install", "gpupool", c.buildRelease(release013), "--create-namespace", "--set", "image="+nodetest.OldGpupool)
+	x := &team{c.realCluster, "research", c.connect()}
+	c.manageNamespace(x.name)
+	stillRuns := c.startTask(x.pool, "4")
+	submit := func(name string) {
+		pod := template(1, "true")
+		pod["restartPolicy"] = "Never"
+		c.create("batch/v1", "Job", x.name+"/"+name, object{"spec": object{"activeDeadlineSeconds": 3600, "template": object{"spec": pod}}})
+	}
+	submit("earlier")
+	x.awaitQueued(1)
+	c.follow(guide, 0)
+	c.helm("upgrade", "gpupool", deployDir, "--reset-then-reuse-values", "--wait",
+		"--set", "image="+nodetest.Gpupool, "--set", "settings.kubernetes.run_tenants={research}")
+	c.awaitGate(x.name)
+	submit("later")
+	x.awaitSuspended("earlier", "later")
+	c.follow(guide, 1, "OLD_IMAGE="+nodetest.OldGpupool)
+	c.awaitImage(nodetest.OldGpupool)
+	c.until("the old server is back", func() bool { return c.serverAddress(c.ctx) != "" })
+	if !stillRuns() {
+		t.Error("the upgrade or the rollback has ended a task")
+	}
+	c.MustRun("cancel", fmt.Sprint(c.task(x.pool, "long").ID))
+	for _, job := range []string{"earlier", "later"} {
+		c.until(job+" is complete", func() bool { return c.jobHas(x.name, job, "Complete") })
 	}
 }
 
