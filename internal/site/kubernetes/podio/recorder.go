@@ -54,6 +54,7 @@ type recorder struct {
 	caughtUp         event // the output from before this recorder started has been recorded
 	recordingDone    event
 	input            *input
+	inputBrokeAt     atomic.Pointer[time.Time]
 	lastOutput       atomic.Int64 // Unix nanoseconds
 	midLine          atomic.Bool  // standard error does not end with a newline
 }
@@ -196,7 +197,11 @@ func (r *recorder) run(ctx context.Context) {
 		r.followTerminal(ctx, attached, endedCleanly)
 	default:
 		// The runtime closes stdin when the first attach stream ends, and drops what is still in transit.
-		if container.StdinOnce && !endedCleanly && (attached || !r.beganBeforeContainer) {
+		switch {
+		case !container.StdinOnce || endedCleanly:
+		case attached:
+			r.noteBrokenInput(ctx)
+		case !r.beganBeforeContainer: // That stream was an earlier server's.
 			r.out.MarkInputCut()
 		}
 		if container.Stdin && (!wrapper.IsWrapped(pod) || !container.StdinOnce) {
@@ -207,6 +212,9 @@ func (r *recorder) run(ctx context.Context) {
 			r.input.broken.fire()
 		}
 		r.copyLog(ctx, endedCleanly)
+		if r.outlivedItsInput() {
+			r.out.MarkInputCut()
+		}
 	}
 	r.explainFailedStart()
 }
@@ -402,7 +410,7 @@ func (r *recorder) attachInput(ctx context.Context, stdinOnce bool) {
 		if e, err := newExecutor(r.parent.api, r.pod.Load(), "attach", &corev1.PodAttachOptions{Container: podinfo.ContainerName, Stdin: true}); err == nil {
 			err = e.StreamWithContext(attempt, remotecommand.StreamOptions{Stdin: stdin})
 			if stdinOnce && errors.Is(err, errNoExitStatus) {
-				r.out.MarkInputCut()
+				r.noteBrokenInput(ctx)
 			}
 		}
 		stop()

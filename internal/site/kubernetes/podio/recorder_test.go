@@ -9,6 +9,7 @@ import (
 	"net/http"
 	"path"
 	"testing"
+	"time"
 
 	corev1 "k8s.io/api/core/v1"
 	"k8s.io/streaming/pkg/httpstream"
@@ -104,34 +105,49 @@ func TestRecorderStartsWrappedCommand(t *testing.T) {
 	}
 }
 
-// TestInputIsCutWithItsStream: the stream ends without an exit status, as when the API server restarts.
+// TestInputIsCutWithItsStream: the stream ends without an exit status.
 func TestInputIsCutWithItsStream(t *testing.T) {
-	broke := newEvent()
-	rs := startRecorders(t, kubetest.NewClient(t, func(w http.ResponseWriter, r *http.Request) {
-		if path.Base(r.URL.Path) == "log" {
-			return
+	for name, c := range map[string]struct {
+		logStatus int
+		runsOn    time.Duration
+		want      error
+	}{
+		"the kubelet restarts":            {http.StatusInternalServerError, 0, runner.ErrInputCut},
+		"a proxy restarts":                {http.StatusOK, time.Hour, runner.ErrInputCut},
+		"the program leaves input unread": {http.StatusOK, 0, runner.ErrNotRunning},
+	} {
+		broke, began := newEvent(), time.Now()
+		rs := startRecorders(t, kubetest.NewClient(t, func(w http.ResponseWriter, r *http.Request) {
+			if path.Base(r.URL.Path) == "log" {
+				if !broke.fired() {
+					w.WriteHeader(c.logStatus)
+				}
+				broke.fire()
+				return
+			}
+			streams, end := acceptStreams(w, r)
+			defer end()
+			for stdin := bufio.NewScanner(streams["stdin"]); stdin.Scan() && stdin.Text() == ""; {
+				fmt.Fprintln(streams["stderr"], wrapper.LineAttached)
+			}
+			fmt.Fprintln(streams["stderr"], wrapper.LineStarting)
+		}))
+		pod := func() kubetest.PodBuilder {
+			return kubetest.MakePod("p").Annotation(wrapper.Annotation, "0").With(func(p *corev1.Pod) {
+				p.Spec.Containers[0] = corev1.Container{Name: podinfo.ContainerName, Stdin: true, StdinOnce: true}
+			})
 		}
-		streams, end := acceptStreams(w, r)
-		defer broke.fire()
-		defer end()
-		for stdin := bufio.NewScanner(streams["stdin"]); stdin.Scan() && stdin.Text() == ""; {
-			fmt.Fprintln(streams["stderr"], wrapper.LineAttached)
-		}
-		fmt.Fprintln(streams["stderr"], wrapper.LineStarting)
-	}))
-	pod := func() kubetest.PodBuilder {
-		return kubetest.MakePod("p").Annotation(wrapper.Annotation, "0").With(func(p *corev1.Pod) {
-			p.Spec.Containers[0] = corev1.Container{Name: podinfo.ContainerName, Stdin: true, StdinOnce: true}
-		})
+		id := runner.ID{Task: 1, Epoch: 1}
+		rs.Observe(id, pod().Pod, false)
+		rs.Observe(id, pod().RunningOn("n").Pod, false)
+		<-broke.c
+		exited := pod().Exited(0).Pod
+		exited.Status.ContainerStatuses[0].State.Terminated.FinishedAt.Time = began.Add(c.runsOn)
+		rs.Observe(id, exited, false)
+		rs.wg.Wait()
+		_, err := rs.Input(t.Context(), id)
+		unittest.Equal(t, name, err, c.want)
 	}
-	id := runner.ID{Task: 1, Epoch: 1}
-	rs.Observe(id, pod().Pod, false)
-	rs.Observe(id, pod().RunningOn("n").Pod, false)
-	<-broke.c
-	rs.Observe(id, pod().Exited(0).Pod, false)
-	rs.wg.Wait()
-	_, err := rs.Input(t.Context(), id)
-	unittest.Equal(t, "error", err, runner.ErrInputCut)
 }
 
 func TestPodIsEvictedIfAttachIsForbidden(t *testing.T) {
