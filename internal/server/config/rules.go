@@ -86,12 +86,13 @@ type Machine struct {
 
 // Unmatched is UnmatchedRules, and the kinds and names in quotas. A running server warns of those wherever a quota is set.
 func (c Config) Unmatched(m Machine) []string {
-	warnings := c.UnmatchedRules(m)
+	absent := c.tenantsWithoutAccounts()
+	warnings := c.unmatchedRules(m, absent)
 	for _, t := range c.Tenants {
 		for _, kind := range slices.Sorted(maps.Keys(t.LimitModels)) {
 			warnings = append(warnings, m.lacksKind("limit_models of tenant "+t.Name, "", kind, isKindOf)...)
 		}
-		if c.standsForNobody(t.Name) && !m.HasToken(t.Name) {
+		if c.standsForNobody(t.Name, absent[t.Name]) && !m.HasToken(t.Name) {
 			warnings = append(warnings, fmt.Sprintf("an entry of tenants names %s, which is no %s of this machine, and has no token yet",
 				t.Name, c.Auth.Users.Tenant))
 		}
@@ -100,9 +101,23 @@ func (c Config) Unmatched(m Machine) []string {
 }
 
 // standsForNobody reports whether only a token could use the tenant of an entry.
-func (c Config) standsForNobody(name string) bool {
+func (c Config) standsForNobody(name string, isAbsent bool) bool {
 	takesAnyName := c.Kubernetes.Serve || c.Auth.OIDC.Issuer != "" || c.Auth.Certificates.TenantFrom != ""
-	return !takesAnyName && !isBuiltIn(name) && name != work.TenantDefaultsName && !work.IsGroup(name) && !people.Exists(name)
+	if takesAnyName || isBuiltIn(name) || name == work.TenantDefaultsName || work.IsGroup(name) {
+		return false
+	}
+	return isAbsent || !people.Exists(name)
+}
+
+// tenantsWithoutAccounts returns entries of tenants that name no Unix user or group, and so need no lookup of their own.
+func (c Config) tenantsWithoutAccounts() map[string]bool {
+	var names []string
+	for _, t := range c.Tenants {
+		if !c.Kubernetes.Serve && !work.IsGroup(t.Name) {
+			names = append(names, t.Name)
+		}
+	}
+	return people.Absent(names)
 }
 
 func isBuiltIn(tenant string) bool {
@@ -110,7 +125,11 @@ func isBuiltIn(tenant string) bool {
 }
 
 // UnmatchedRules warns of each kind, tenant and group that the file names in vain. It asks the user database.
-func (c Config) UnmatchedRules(m Machine) (warnings []string) {
+func (c Config) UnmatchedRules(m Machine) []string {
+	return c.unmatchedRules(m, c.tenantsWithoutAccounts())
+}
+
+func (c Config) unmatchedRules(m Machine, absent map[string]bool) (warnings []string) {
 	for _, p := range c.Pools {
 		warnings = append(warnings, m.lacksKind("default_kind of pool "+p.Name, p.Name, p.DefaultKind, isKindOf)...)
 		for _, limit := range p.TimeLimits {
@@ -122,7 +141,7 @@ func (c Config) UnmatchedRules(m Machine) (warnings []string) {
 		}
 	}
 	for _, t := range c.Tenants {
-		if len(t.Namespaces) == 0 {
+		if len(t.Namespaces) == 0 && !absent[t.Name] {
 			warnings = append(warnings, c.lacksTenant("an entry of tenants", t.Name, m)...)
 		}
 	}
