@@ -754,7 +754,7 @@ components:
           minimum: 1
           type: integer
         last:
-          description: "Default: first. Unfinished tasks within a range are skipped, as are those of others."
+          description: "Default: first. Unfinished tasks within a range are skipped, as are those that the caller cannot see. A range with the tasks of several tenants is refused."
           format: int64
           maximum: 9007199254740992
           minimum: 0

@@ -12,7 +12,7 @@ type EndedTask struct {
 // IDRange is one task, or those with the IDs from First to Last.
 type IDRange struct {
 	First uint64 `json:"first" minimum:"1"`
-	Last  uint64 `json:"last,omitempty" doc:"Default: first. Unfinished tasks within a range are skipped, as are those of others."`
+	Last  uint64 `json:"last,omitempty" doc:"Default: first. Unfinished tasks within a range are skipped, as are those that the caller cannot see. A range with the tasks of several tenants is refused."`
 }
 
 // Removal names the ended tasks to delete.

@@ -20,8 +20,8 @@ func (a *app) taskRemoveCmd() *cobra.Command {
 	return &cobra.Command{
 		Use: "remove [TASK...]", Short: "Delete ended tasks, with their logs and working directories",
 		Long: `Deletes ended tasks from the history, with their logs and the working directories that the server
-created for them. Files in your own directories stay. TASK can also be a range, such as 12-40.
-Without a task, it deletes nothing, and lists the ended tasks by the space that they take.`,
+created for them. Files in your own directories stay. TASK can also be a range, such as 12-40,
+of one tenant's tasks. Without a task, it deletes nothing, and lists the ended tasks by their size.`,
 		Example: `  gpupool task remove             list them, largest first
   gpupool task remove 17 20-40
   gpupool task remove '50[0-99]'  an array`,

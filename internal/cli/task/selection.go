@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 
 	"github.com/spf13/cobra"
 
@@ -23,7 +24,7 @@ import (
 // withSelectors lets a command take ranges and --name.
 func withSelectors(c *cobra.Command) *cobra.Command {
 	c.Use = c.Name() + " [TASK...]"
-	c.Long = cmp.Or(c.Long, c.Short+".") + "\nTASK can also be a range of IDs, such as 12-40."
+	c.Long = cmp.Or(c.Long, c.Short+".") + "\nTASK can also be a range of IDs, such as 12-40, which selects the tasks of one tenant."
 	name := c.Flags().String("name", "", "all of your unfinished tasks with this name")
 	checkArgs := c.Args
 	c.Args = func(c *cobra.Command, args []string) error {
@@ -160,11 +161,19 @@ func (a *app) tasksInRanges(ctx context.Context, api *client.Client, ranges []id
 	if err != nil {
 		return nil, err
 	}
+	home := cmp.Or(tenant, me.Pays, me.Tenant)
+	history := sync.OnceValues(func() ([]apitype.Task, error) { return client.All(api.Tasks(ctx, client.TaskQuery{Brief: true})) })
 	for _, r := range ranges {
-		if err := r.refuseIfAlsoName(active, cmp.Or(tenant, me.Pays, me.Tenant)); err != nil {
+		if err := r.refuseIfAlsoName(active, home); err != nil {
 			return nil, err
 		}
 		own, foreign := r.split(active)
+		if slices.ContainsFunc(own, func(t apitype.Task) bool { return t.Tenant != cmp.Or(home, adminsTenant) }) {
+			all, err := history()
+			if err := cmp.Or(err, r.refuseIfMixed(all)); err != nil {
+				return nil, err
+			}
+		}
 		switch {
 		case len(own)+len(foreign) == 0:
 			return nil, fmt.Errorf("no unfinished task with an ID from %d to %d was found: gpupool ps lists them", r.first, r.last)
@@ -178,8 +187,23 @@ func (a *app) tasksInRanges(ctx context.Context, api *client.Client, ranges []id
 	return tasks, nil
 }
 
-// refuseIfAlsoName refuses a range that is also the name of one of a tenant's active tasks. An admin's range covers all
-// tenants. Their names count only with a leading zero, as in the date 01-15, so that they cannot block an admin's script.
+// adminsTenant has the tasks of admins and operators who have no tenant of their own.
+const adminsTenant = "default"
+
+// refuseIfMixed refuses an admin's range that has several tenants' tasks. She may mean all of them, or a sweep between
+// whose tasks a colleague has submitted. Ended tasks count, or a cancel that comes too late would hit only the colleague.
+func (r idRange) refuseIfMixed(history []apitype.Task) error {
+	tasks, _ := r.split(history)
+	i := slices.IndexFunc(tasks, func(t apitype.Task) bool { return t.Tenant != tasks[0].Tenant })
+	if i < 0 {
+		return nil
+	}
+	return fmt.Errorf("expected one tenant's tasks in %s, but task %d is of %s and task %d of %s, so nothing was changed: "+
+		"give IDs, which gpupool ps lists, or --name; cancel also takes --tenant", r.text, tasks[0].ID, tasks[0].Tenant, tasks[i].ID, tasks[i].Tenant)
+}
+
+// refuseIfAlsoName refuses a range that is also the name of one of a tenant's active tasks. An admin's range may cover any
+// tenant. Others' names count only with a leading zero, as in the date 01-15, so that they cannot block an admin's script.
 func (r idRange) refuseIfAlsoName(active []apitype.Task, tenant string) error {
 	plain := fmt.Sprintf("%d-%d", r.first, r.last)
 	indexOf := func(name string) int {

@@ -150,14 +150,47 @@ func (s *server) selectEnded(ctx context.Context, r apitype.Removal, ended []que
 	next := 0 // Ranges may overlap.
 	for _, ids := range r.Tasks {
 		i, _ := position(ids.First)
-		if last := cmp.Or(ids.Last, ids.First); i == len(ended) || uint64(ended[i].ID) > last {
+		end, hasLast := position(cmp.Or(ids.Last, ids.First))
+		if hasLast {
+			end++
+		}
+		if i >= end {
 			return nil, s.whyNotRemovable(ctx, ids)
 		}
-		for next = max(next, i); next < len(ended) && uint64(ended[next].ID) <= cmp.Or(ids.Last, ids.First); next++ {
+		if err := s.checkRange(ctx, ids, ended[i:end]); err != nil {
+			return nil, err
+		}
+		for next = max(next, i); next < end; next++ {
 			selected = append(selected, ended[next])
 		}
 	}
 	return selected, nil
+}
+
+// checkRange refuses an admin's range that may cover a colleague's tasks by accident. Another tenant's range must also
+// begin and end with its tasks, because those that the admin meant may be unfinished, or gone already.
+func (s *server) checkRange(ctx context.Context, ids apitype.IDRange, ended []query.TaskStatus) error {
+	var tenants []string
+	for _, t := range ended {
+		if t.Spec.Tenant != work.ModelsTenant && !slices.Contains(tenants, t.Spec.Tenant) {
+			tenants = append(tenants, t.Spec.Tenant)
+		}
+	}
+	c := callerFrom(ctx)
+	switch {
+	case len(tenants) > 1:
+		return work.Conflictf("expected one tenant's tasks in %d-%d, got those of %s and %s, so nothing was removed: "+
+			"give IDs, which gpupool task remove lists", ids.First, ids.Last, tenants[0], tenants[1])
+	case len(tenants) == 0 || ids.Last <= ids.First || tenants[0] == cmp.Or(c.Tenant, c.DefaultTenant, DefaultTenant):
+		return nil
+	}
+	for _, id := range []uint64{ids.First, ids.Last} {
+		if t, err := s.storedTask(ctx, work.TaskID(id)); err != nil || t.Spec.Tenant != tenants[0] {
+			return work.Conflictf("the ended tasks in %d-%d belong to %s, so nothing was removed: "+
+				"to remove them, begin and end the range with tasks of that tenant", ids.First, ids.Last, tenants[0])
+		}
+	}
+	return nil
 }
 
 func (s *server) whyNotRemovable(ctx context.Context, ids apitype.IDRange) error {
