@@ -90,6 +90,9 @@ func (a *autoscaler) reconcile(ctx context.Context) error {
 // submitAll submits a worker of each shape (its GPUs, CPUs and number of nodes). A shape that the server rejects does
 // not block the others.
 func (a *autoscaler) submitAll(ctx context.Context, shapes []workerShape) {
+	// A script with one worker loses all its work when that is preempted, and an actor's death fails it. So that worker
+	// waits like any job. Further ones may borrow, or they could wait for a task that waits for the first one's GPUs.
+	mayBorrow := len(a.workers)+len(shapes) > 1
 	for _, shape := range shapes {
 		if time.Now().Before(a.retryAt) {
 			return
@@ -97,7 +100,7 @@ func (a *autoscaler) submitAll(ctx context.Context, shapes []workerShape) {
 		if a.limits.rejected(shape) {
 			continue
 		}
-		err := a.submit(ctx, shape)
+		err := a.submit(ctx, shape, mayBorrow)
 		// A rejection that a retry would not cure pauses only this shape. Any other error pauses all submissions.
 		if e, ok := errors.AsType[*client.Error](err); ok && e.RetryAfter == 0 &&
 			slices.Contains([]work.Code{work.CodeImpossible, work.CodeInvalid, work.CodeLimit}, e.Code) {
@@ -203,7 +206,7 @@ func workerEnvironment(head []string) []string {
 }
 
 // submit submits one worker task.
-func (a *autoscaler) submit(ctx context.Context, shape workerShape) error {
+func (a *autoscaler) submit(ctx context.Context, shape workerShape, mayBorrow bool) error {
 	self, err := os.Executable()
 	if err != nil {
 		return err
@@ -224,9 +227,11 @@ func (a *autoscaler) submit(ctx context.Context, shape workerShape) error {
 	spec.Grace = a.Grace.String()
 	spec.SignalTo = "leader" // Signal only the task's first process, not Ray's.
 	spec.TTL = "24h"
-	spec.Requeue = new(true) // Ray drains a worker that is preempted, and runs its tasks again.
-	spec.OnIdle = "yield"    // Preempt it if it is idle while other tasks are queued.
-	if shape.members > 1 {   // It is a gang of several nodes.
+	if mayBorrow {
+		spec.Requeue = new(true) // Ray drains a worker that is preempted, and runs its tasks again.
+	}
+	spec.OnIdle = "yield"  // Preempt it if it is idle while other tasks are queued.
+	if shape.members > 1 { // It is a gang of several nodes.
 		spec.OnIdle = "keep"
 	}
 	if spec.Image != "" {

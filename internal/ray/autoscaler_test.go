@@ -1,6 +1,7 @@
 package ray
 
 import (
+	"encoding/json"
 	"fmt"
 	"io"
 	"net/http"
@@ -9,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/gpupool/gpupool/client"
+	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/site/program"
 )
 
@@ -30,6 +32,43 @@ func TestSyncWorkersForgetsPurgedTasks(t *testing.T) {
 	a.syncWorkers(t.Context(), State{}, nil)
 	if a.workers[7] != nil || a.workers[8] == nil {
 		t.Errorf("workers are %v, want only 8", a.workers)
+	}
+}
+
+func TestOnlyWorkerOfAClusterIsNoBorrower(t *testing.T) {
+	var agreed []string
+	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		var spec apitype.TaskSpec
+		if err := json.NewDecoder(r.Body).Decode(&spec); err != nil {
+			t.Error(err)
+		}
+		choice, _ := json.Marshal(spec.Requeue) // null leaves it to the pool's requeue_by_default.
+		agreed = append(agreed, string(choice))
+		fmt.Fprintf(w, `{"id":%d,"state":"starting"}`, len(agreed))
+	}))
+	defer s.Close()
+	api, err := client.New(s.URL, "x")
+	if err != nil {
+		t.Fatal(err)
+	}
+	one := demand{needs: resources{gpus: 1}, count: 1}
+	for name, c := range map[string]struct {
+		polls []State
+		want  string
+	}{
+		"an actor":                   {[]State{{pending: []demand{one}}}, "[null]"},
+		"Ray Train's group":          {[]State{{gangs: [][]demand{{one, one}}}}, "[null]"},
+		"parallel tasks":             {[]State{{pending: []demand{one, one, one}}}, "[true true true]"},
+		"an actor that needs others": {[]State{{pending: []demand{one}}, {pending: []demand{one}}}, "[null true]"},
+	} {
+		agreed = nil
+		a := &autoscaler{Cluster: Cluster{API: api}, limits: limits{maxGPUs: 8, cpus: 1}, workers: map[uint64]*worker{}}
+		for _, state := range c.polls {
+			a.submitAll(t.Context(), a.limits.plan(state, nil).launch)
+		}
+		if got := fmt.Sprint(agreed); got != c.want {
+			t.Errorf("%s: the workers agree to be requeued: %s, want %s", name, got, c.want)
+		}
 	}
 }
 

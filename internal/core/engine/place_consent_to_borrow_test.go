@@ -112,6 +112,16 @@ func TestOptionsStartTheTask(t *testing.T) {
 	}
 }
 
+func TestRayWorkerIsNotToldOfAFlagThatItLacks(t *testing.T) {
+	l := newFloorLab(t, 1, work.Floor{})
+	l.parkedNotebook()
+	worker := l.job(1, work.Spec{Elastic: work.Elastic{Labels: map[string]string{"ray": "cluster"}}})
+	l.expect(work.Queued, worker)
+	if msg := l.e.ReasonFor(worker, Viewer{Role: work.RoleTenant}).Msg; strings.Contains(msg, "--requeue") {
+		t.Errorf("got %q", msg)
+	}
+}
+
 func TestRequeuedBorrowerKeepsItsPosition(t *testing.T) {
 	l := newFloorLab(t, 2, work.Floor{})
 	running, first, borrower := l.job(1, work.Spec{}), l.job(2, work.Spec{Tenant: "b"}), l.job(1, agreeing())

@@ -90,6 +90,9 @@ func (ex *Explainer) needsAdvice(t *state.Task) bool {
 	return t.IsQueued() && t.InQueue && !t.IsModelWorker() && !isAboutToStart && !ex.wouldStart(t)
 }
 
+// rayLabel is ray.Label. A cluster's autoscaler decides for its workers, and gpupool ray has no --requeue.
+const rayLabel = "ray"
+
 // withConsent returns the next step by which a task's user can agree to preemption, and the spec with that step taken.
 // The kind is empty if there is none.
 func withConsent(t *state.Task) (remedy.Kind, work.Spec) {
@@ -103,7 +106,7 @@ func withConsent(t *state.Task) (remedy.Kind, work.Spec) {
 	case s.NoPreempt:
 		s.NoPreempt = false
 		return remedy.Preemptible, s
-	case !s.ReadsClientInput():
+	case !s.ReadsClientInput() && s.Labels[rayLabel] == "":
 		s.Requeue = new(true)
 		return remedy.Requeue, s
 	}
