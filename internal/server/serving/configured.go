@@ -215,13 +215,17 @@ func (rl *reloader) checkEntries(ctx context.Context, specs []apitype.ModelSpec)
 		if isNew || hadProblem || len(old.Diff(e.ModelSpec)) > 0 {
 			e.invalid = cmp.Or(e.invalid, rl.resolver.checkDefinition(p, e.Name, false /* withAdapters */))
 		}
-		// A server that starts does not wait for the files of a new model, which has nothing to lose.
-		if e.invalid == nil && (hadProblem || isNew && (rl.isLeader || old != nil)) {
+		mayLackTemplate := (old == nil || !slices.Equal(old.Command, e.Command)) && p.lacksTemplate(e.Name) // Its files decide.
+		// A server that starts does not wait for the files of any other new model, which has nothing to lose.
+		if e.invalid == nil && (hadProblem || mayLackTemplate || isNew && (rl.isLeader || old != nil)) {
 			slots <- struct{}{}
 			checks.Go(func() {
 				defer func() { <-slots }()
 				e.unstartable = rl.resolver.check(ctx, next, affectedBy(next, e.Model), e.Name)
-				e.recovered = hadProblem && e.unstartable == nil
+				if mayLackTemplate {
+					e.invalid = rl.resolver.checkTemplate(next, e.Model)
+				}
+				e.recovered = hadProblem && cmp.Or(e.invalid, e.unstartable) == nil
 			})
 		}
 	}

@@ -29,7 +29,7 @@ func (rm *resolvedModel) poolingWarnings() []string {
 		"If its model card says otherwise, add the flag --pooling mean or --pooling cls to its command"}
 }
 
-// templateWarnings is for a reranker that an earlier release has stored, or that the configuration file has. It keeps serving.
+// templateWarnings is for a reranker that an earlier release has stored. It keeps serving.
 func (rm *resolvedModel) templateWarnings() []string {
 	if rm.kind.LacksScoreTemplate(rm.Command, rm.Env, rm.files.Info) {
 		return []string{engine.ErrNoScoreTemplate.Error()}
@@ -37,18 +37,25 @@ func (rm *resolvedModel) templateWarnings() []string {
 	return nil
 }
 
-// checkTemplate refuses such a reranker at an add or a set. A source that is still to be downloaded is checked after that.
+// checkTemplate refuses such a reranker when it is defined or changed. A source that is still to be downloaded is checked
+// after that.
 func (rs *resolver) checkTemplate(all []catalog.Model, def catalog.Model) error {
-	if m := rs.propose(nil, affectedBy(all, def)).models[def.Name]; m != nil && m.Base == "" && m.templateWarnings() != nil {
+	if rs.propose(nil, affectedBy(all, def)).lacksTemplate(def.Name) {
 		return invalidModel(def.Name, engine.ErrNoScoreTemplate)
 	}
 	return nil
 }
 
+// lacksTemplate may also report true for a reranker whose files have yet to be read.
+func (p proposal) lacksTemplate(name string) bool {
+	m := p.models[name]
+	return m != nil && m.Base == "" && m.templateWarnings() != nil
+}
+
 // checkDownloadedTemplate is checkTemplate for the first preparation of a definition.
 func checkDownloadedTemplate(def *catalog.Model, p *catalog.Prepared) error {
 	kind, _ := engine.Find(p.Spec.Engine) // The preparation has chosen it.
-	if def.LacksCommand() && !def.FromConfig && kind.LacksScoreTemplate(p.Spec.Command, p.Spec.Env, p.Files) {
+	if def.LacksCommand() && kind.LacksScoreTemplate(p.Spec.Command, p.Spec.Env, p.Files) {
 		return engine.ErrNoScoreTemplate
 	}
 	return nil

@@ -45,9 +45,13 @@ func TestDownloadedRerankerNeedsATemplateOnlyWhenNew(t *testing.T) {
 	def.Source = "Qwen/Qwen3-Reranker-0.6B"
 	prepared := &catalog.Prepared{For: def.Inputs(), Spec: apitype.ModelSpec{Engine: "vllm", Command: rerankerCommand(dir)}}
 	unittest.Contains(t, "a new one", checkDownloadedTemplate(&def, prepared), "--chat-template FILE")
+	def.FromConfig = true
+	unittest.Contains(t, "a newly configured one", checkDownloadedTemplate(&def, prepared), "--chat-template FILE")
 	stored := def
 	stored.Prepared = prepared
 	unittest.Equal(t, "a stored one", checkDownloadedTemplate(&stored, prepared), nil)
+	stored.ExpirePrepared()
+	unittest.Equal(t, "one that is prepared again", checkDownloadedTemplate(&stored, prepared), nil)
 
 	config := `{"transformer_task": "sequence-classification", "modality_config": {"message": {}}}`
 	hubtest.WriteFile(t, filepath.Join(dir, "modules.json"), `[{}]`)
@@ -59,4 +63,52 @@ func TestDownloadedRerankerNeedsATemplateOnlyWhenNew(t *testing.T) {
 		unittest.Equal(t, "reading its files", err, nil)
 		unittest.Equal(t, text, checkDownloadedTemplate(&def, prepared) != nil, isRefused)
 	}
+}
+
+func TestConfiguredRerankerNeedsItsTemplateOnlyWhenNew(t *testing.T) {
+	declares := modelfiletest.Write(t, t.TempDir(), modelfiletest.Tiny())
+	hubtest.WriteFile(t, filepath.Join(declares, "modules.json"), `[{}]`)
+	hubtest.WriteFile(t, filepath.Join(declares, "config_sentence_transformers.json"), `{"model_type": "CrossEncoder"}`)
+	hubtest.WriteFile(t, filepath.Join(declares, "sentence_bert_config.json"),
+		`{"transformer_task": "sequence-classification", "modality_config": {"message": {}}}`)
+	plain, o := modelfiletest.Write(t, t.TempDir(), modelfiletest.Tiny()), host(t)
+	spec := func(name, dir string, flags ...string) apitype.ModelSpec {
+		command := rerankerCommand(dir, flags...)
+		command[0] = "true" // It must exist.
+		return apitype.ModelSpec{Name: name, Engine: "vllm", GPUs: "1", Command: command}
+	}
+	old := newStored(spec("old", plain), nil, nil)
+	old.FromConfig = true
+	must(t, New(o).store.save(t.Context(), old)) // as an earlier release did
+
+	o.ConfigModels = []apitype.ModelSpec{old.ModelSpec, spec("new", plain), spec("declares", declares), commandModel("chat")}
+	s := New(o)
+	must(t, s.reloader.applyConfigured(t.Context()))
+	want := func(what, stored, refused string) {
+		t.Helper()
+		var names, lacking []string
+		for _, def := range s.store.all() {
+			names = append(names, def.Name)
+		}
+		for name, problem := range s.declared().Problems {
+			if strings.Contains(problem, "--chat-template FILE") {
+				lacking = append(lacking, name)
+			}
+		}
+		unittest.Equal(t, what+": served", strings.Join(names, " "), stored)
+		unittest.Equal(t, what+": refused", strings.Join(lacking, " "), refused)
+	}
+	want("at the start", "chat declares old", "new")
+	s.reloader.retryProblems(t.Context())
+	want("after a retry", "chat declares old", "new")
+
+	reload := func(changed apitype.ModelSpec) {
+		_, _, err := s.reloader.reload(t.Context(), ConfigFile{Models: []apitype.ModelSpec{old.ModelSpec, changed}})
+		must(t, err)
+	}
+	reload(spec("new", plain, "--chat-template", "/t.jinja"))
+	want("with the flag", "new old", "")
+	reload(spec("new", plain))
+	want("without it again", "new old", "new")
+	unittest.Contains(t, "what it keeps serving", fmt.Sprint(catalog.Find(s.store.all(), "new").Command), "--chat-template")
 }
