@@ -116,6 +116,9 @@ func (c Cluster) ensureHead(ctx context.Context, signals <-chan os.Signal) (head
 		_, err := stateAt(ctx, c.Address, authToken())
 		return head{address: c.Address}, err
 	}
+	if err := c.checkAuthentication(ctx, os.Getenv(versionVariable)); err != nil {
+		return head{}, err
+	}
 	fmt.Fprintf(c.Err, "gpupool: Ray %s starts\n", os.Getenv(versionVariable))
 	h, err := startHead(ctx, c.ID, signals)
 	for range 2 { // Ray's start-up times out after 30 s, which a busy machine can exceed.

@@ -109,6 +109,10 @@ func (a *app) rayTask(api *client.Client, r *rayFlags, headArgs ...string) (apit
 	// The autoscaler calls the API to start workers. Environ holds KEY=VALUE entries separated by NUL bytes.
 	spec.Shell.Environ = append(spec.Shell.Environ, "\x00GPUPOOL_SERVER="+api.Server()+"\x00GPUPOOL_TOKEN="+token...)
 
+	if slices.Contains(os.Environ(), ray.NoAuthentication) { // A task of another tenant gets only the variables that are named.
+		spec.Env = append(slices.Clip(spec.Env), ray.NoAuthentication)
+	}
+
 	self, err := os.Executable()
 	if err != nil {
 		return spec, err
