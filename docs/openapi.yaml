@@ -2783,7 +2783,7 @@ components:
             - string
             - "null"
         user:
-          description: "Unix user of the engine; default: the user who adds it unless that is root, else process.default_user, else the server's own"
+          description: "Unix user of the engine; default: the user who adds it unless that is root, else process.users.models, else process.default_user, else the server's own"
           maxLength: 256
           pattern: ^[^\x00]*$
           patternDescription: a string without a zero byte

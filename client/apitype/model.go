@@ -24,7 +24,7 @@ type ModelSpec struct {
 	Health  string   `json:"health,omitempty" yaml:"health,omitempty" maxLength:"1024" doc:"Path that returns 200 once the engine is ready, or none to wait only for its port; default /health" example:"/health"`
 	FP8     bool     `json:"fp8,omitempty" yaml:"fp8,omitempty" doc:"Quantise the weights to FP8 as they load (vLLM and SGLang). It changes outputs"`
 
-	User        string   `json:"user,omitempty" yaml:"user,omitempty" format:"no-zero" maxLength:"256" doc:"Unix user of the engine; default: the user who adds it unless that is root, else process.default_user, else the server's own"`
+	User        string   `json:"user,omitempty" yaml:"user,omitempty" format:"no-zero" maxLength:"256" doc:"Unix user of the engine; default: the user who adds it unless that is root, else process.users.models, else process.default_user, else the server's own"`
 	Dir         string   `json:"dir,omitempty" yaml:"dir,omitempty" format:"no-zero" maxLength:"4096" doc:"Working directory of the engine, an absolute path; default: a temporary one"`
 	StopCommand []string `json:"stop_command,omitempty" yaml:"stop_command,omitempty" format:"no-zero" maxItems:"4096" doc:"Runs when the engine is stopped, before its processes are signalled; $PORT and $PID are filled in"`
 	Volumes     []string `json:"volumes,omitempty" yaml:"volumes,omitempty" format:"no-zero" maxItems:"64" doc:"With an image: host paths to mount, SOURCE[:TARGET][:ro]"`

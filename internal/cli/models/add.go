@@ -134,7 +134,7 @@ func (a *app) warnAbout(m apitype.Model) {
 		}
 	}
 	if m.RunsAs == "root" && m.Spec != nil && m.Spec.User == "" {
-		a.PrintErrln("warning: its engine runs as root: give --user, or set process.default_user in the server's configuration")
+		a.PrintErrln("warning: its engine runs as root: give --user, or set process.users.models in the server's configuration")
 	}
 }
 

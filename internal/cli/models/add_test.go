@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 	"github.com/gpupool/gpupool/internal/models/modelfile/modelfiletest"
 )
 
@@ -149,5 +150,14 @@ func TestSplitSource(t *testing.T) {
 		if got := cmp.Or(from.ID, filepath.Base(from.path)) + ": " + strings.Join(args, " "); got != want && !strings.Contains(fmt.Sprint(err), want) {
 			t.Errorf("%s: got %s, %v", line, got, err)
 		}
+	}
+}
+
+// process.default_user would also give every tenant the engines' account.
+func TestAdviceForAnEngineThatRunsAsRoot(t *testing.T) {
+	var stderr strings.Builder
+	(&app{Env: &cmdenv.Env{Err: &stderr}}).warnAbout(apitype.Model{RunsAs: "root", Spec: &apitype.ModelSpec{}})
+	if got := stderr.String(); !strings.Contains(got, "process.users.models") || strings.Contains(got, "default_user") {
+		t.Errorf("got %q", got)
 	}
 }

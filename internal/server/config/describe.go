@@ -148,7 +148,7 @@ const exampleModel = `# models:
 #     start_timeout: 30m # for an engine to become ready
 #     wait_timeout: 5m   # for a request to get an engine
 #     stall_timeout: 1m  # restart an engine that makes no progress; or none
-#     user: llm          # Unix user of its engines; default: process.default_user
+#     user: llm          # Unix user of its engines; default: process.users.models
 #     dir: /srv/llm      # their working directory
 #     stop_command: [docker, stop, qwen]
 #     volumes: ["/models:ro"]  # with an image
