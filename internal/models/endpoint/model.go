@@ -63,6 +63,7 @@ type Model struct {
 
 	Scopes          Scopes
 	TracksScopes    bool              // its engines ignore a salt, so Scopes decides how they run
+	CachesPooling   bool              // see engine.Kind.CachesPooling
 	SeparatesScopes bool              // several scopes call those engines, and must not share their cache
 	Media           engine.MediaRules // of its command
 	OwnAdapters     []engine.Adapter  // that its command loads

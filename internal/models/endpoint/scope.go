@@ -11,12 +11,16 @@ import (
 
 // A scope is a set of callers who share a prefix cache. llama.cpp has a cache in RAM for all its callers, so it runs with
 // that only until a second scope calls. The model then gets a new launch, whose engines separate their slots instead.
+// Likewise, an embedder or a reranker on SGLang then gets one without a prefix cache.
 
 // CacheSalt is the field of a request that selects its part of the prefix cache.
 const CacheSalt = "cache_salt"
 
 // separateSuffix ends the launch of engines that separate their slots. An adopted engine reports nothing but its launch.
 const separateSuffix = "-separate"
+
+// uncachedSuffix ends the launch of engines without a prefix cache.
+const uncachedSuffix = "-uncached"
 
 // Scopes records who has called a model. The JSON keys are persisted.
 type Scopes struct {
@@ -39,6 +43,12 @@ func (m *Model) SeparateSlots(noRAMCache string) {
 	m.Launch += separateSuffix
 }
 
+// DropPrefixCache changes the launch to one without a prefix cache, which the flag turns off.
+func (m *Model) DropPrefixCache(flag string) {
+	m.Command = append(slices.Clip(m.Command), flag)
+	m.Launch += uncachedSuffix
+}
+
 func separatesSlots(launch string) bool { return strings.HasSuffix(launch, separateSuffix) }
 
 // errOtherScope has a request queued again, because its engine holds another scope's prompts.
@@ -51,6 +61,9 @@ func (t *Ticket) mustAvoid(s *engineSlot) bool {
 		return false
 	}
 	kind, _ := engine.Find(s.Kind) // An unknown kind does not start.
+	if m.CachesPooling && kind.Isolation.NoPrefixCache != "" {
+		return !strings.HasSuffix(s.Launch, uncachedSuffix)
+	}
 	return kind.Isolation.NoRAMCache != "" && !separatesSlots(s.Launch)
 }
 

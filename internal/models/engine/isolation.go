@@ -3,6 +3,8 @@ package engine
 import (
 	"cmp"
 
+	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/models/modelfile"
 	"github.com/gpupool/gpupool/internal/site/program"
 )
 
@@ -22,6 +24,35 @@ type Isolation struct {
 	// NoRAMCache is set for an engine that ignores a salt, and keeps prompts in slots (see package slots). It is the
 	// variable that turns off its other cache, which all slots share.
 	NoRAMCache string
+
+	// NoPrefixCache is set for an engine that takes no salt for pooling, and has no slots. It is the flag that turns off
+	// its prefix cache.
+	NoPrefixCache string
+}
+
+// CachesPooling reports whether a command's embeddings or scores use a cache that no salt divides, and that can be closed
+// without cost to a model that chats. files may be zero.
+func (k Kind) CachesPooling(command, env []string, files modelfile.Info) bool {
+	args, inner := k.Unwrap(command, env)
+	f, kind := parseFlags(args, k.isProgram), k.GuessModelKind(command, env, files)
+	if flag := k.Isolation.NoPrefixCache; flag != "" {
+		call, _ := ScriptCall(command) // A script takes no further flag.
+		isChosen := f.has(flag, "--enable-hierarchical-cache")
+		return call == "" && !isChosen && (kind == apitype.KindEmbedding || kind == apitype.KindReranking)
+	}
+	isEncoder := files.Path != "" && files.KV.None()
+	if k.Isolation.NoRAMCache == "" || isEncoder {
+		return false
+	}
+	// llama.cpp reuses a slot's prompt only if it pools the last token, as it does for a reranker with a KV cache in builds
+	// after 9222 (server_slot::can_split in tools/server).
+	switch pooling := cmp.Or(f.value("--pooling"), program.Getenv(inner, "LLAMA_ARG_POOLING"), program.Getenv(env, "LLAMA_ARG_POOLING")); {
+	case kind == apitype.KindReranking:
+		return true
+	case pooling != "":
+		return pooling == "last" || pooling == "rank"
+	}
+	return files.Task == modelfile.EmbedLast || files.Path == "" && kind == apitype.KindEmbedding
 }
 
 // SharesRAMCache reports whether a command of an engine with Isolation.NoRAMCache asks for that cache.

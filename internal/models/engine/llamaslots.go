@@ -29,11 +29,11 @@ func (call LlamaSlots) Wipe(ctx context.Context, slot int) error {
 	if _, err := call(ctx, http.MethodPost, chatRoute, request); err == nil {
 		return nil
 	}
-	return call.empty(ctx, slot) // The model may have no usable template.
+	return call.Empty(ctx, slot) // The model may have no usable template.
 }
 
-// empty replaces a slot's prompt by one token.
-func (call LlamaSlots) empty(ctx context.Context, slot int) error {
+// Empty replaces a slot's prompt by one token.
+func (call LlamaSlots) Empty(ctx context.Context, slot int) error {
 	_, err := call(ctx, http.MethodPost, "/completion", fmt.Appendf(nil, `{"prompt":[0],"n_predict":1,"cache_prompt":false,"id_slot":%d}`, slot))
 	return err
 }
@@ -42,7 +42,7 @@ func (call LlamaSlots) empty(ctx context.Context, slot int) error {
 // their number. It overwrites a slot, and reports false if it cannot tell.
 func (call LlamaSlots) Steers(ctx context.Context, route string) bool {
 	// Left to itself, the engine takes a slot with a similar prompt or the least recently used. Slot 0 is then neither.
-	if call.lastTasks(ctx) == nil || call.empty(ctx, 0) != nil {
+	if call.lastTasks(ctx) == nil || call.Empty(ctx, 0) != nil {
 		return false
 	}
 	before := call.lastTasks(ctx)

@@ -38,8 +38,9 @@ func sgLang() Kind {
 		TensorParallelOption: "--tp",
 		ContextOption:        "--context-length",
 		// It aborts every request whose ID begins with that of a cancelled one (AbortReq in srt/managers/io_struct.py).
-		// /v1/responses takes the ID from request_id.
-		Isolation: Isolation{SaltsGeneration: true, IDFields: []string{"rid", "request_id"}},
+		// /v1/responses takes the ID from request_id. Embeddings use its radix cache, and have no salt
+		// (handle_embedding_request in srt/managers/scheduler.py).
+		Isolation: Isolation{SaltsGeneration: true, IDFields: []string{"rid", "request_id"}, NoPrefixCache: "--disable-radix-cache"},
 		// By default its sliding-window KV pool holds 80 % as many tokens as the full-attention pool, so count it as
 		// full.
 		KVSetup:         func(Options, int64) modelfile.KVSetup { return modelfile.KVSetup{FullWindows: true} },

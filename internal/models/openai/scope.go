@@ -118,7 +118,7 @@ func (x *exchange) enterScope(ctx context.Context) error {
 	if x.ticket.Scope = x.caller.CacheScope(); m.Scopes.Includes(x.ticket.Scope) || x.gateway.AddScope == nil {
 		return nil
 	}
-	if pools(x.path) && m.Scopes.First == "" { // Nothing has been generated, so nobody has seen a count of cached tokens.
+	if pools(x.path) && !m.CachesPooling && m.Scopes.First == "" { // No request has read the cache.
 		return nil
 	}
 	return x.gateway.AddScope(ctx, m.Name, x.caller)

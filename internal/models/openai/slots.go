@@ -123,18 +123,22 @@ func (x *exchange) takeSlot(ctx context.Context, e endpoint.Engine) error {
 	r := x.slotRequest
 	r.Scope = x.caller.CacheScope()
 	r.Steerable = r.Steerable && (s.steersMessages || !strings.HasSuffix(x.path, "/messages"))
-	if pools(x.path) { // These report no cached tokens, so all callers' requests share one turn.
+	if pools(x.path) && !x.base().CachesPooling { // These read no cache, so all callers' requests share one turn.
 		r.Scope = "pooling"
 	}
 	grant, err := s.table.Acquire(ctx, r)
 	if err != nil {
 		return err
 	}
+	wipe := control.Wipe
+	if pools(x.path) { // Its input does not begin with the chat template, and one token is much quicker.
+		wipe = control.Empty
+	}
 	var wipes errgroup.Group
 	for _, slot := range grant.Wipe {
-		wipes.Go(func() error { return control.Wipe(ctx, slot) })
+		wipes.Go(func() error { return wipe(ctx, slot) })
 	}
-	// A model that only pools cannot be wiped, and then generates nothing that could give a prompt away either.
+	// An encoder cannot be wiped, and has no cache that could give a prompt away either.
 	if err := wipes.Wait(); err != nil && (!pools(x.path) || errors.Is(err, errEngineLost)) {
 		s.table.Release(grant)
 		return err

@@ -12,13 +12,18 @@ import (
 func (rm *resolvedModel) applyScopes() {
 	noRAMCache := rm.kind.Isolation.NoRAMCache
 	rm.Scopes = rm.stored.Scopes
-	rm.TracksScopes = noRAMCache != "" || rm.Previous != nil && rm.Previous.TracksScopes // Its engine may still answer.
+	rm.CachesPooling = rm.kind.CachesPooling(rm.Command, rm.Env, rm.files.Info)
+	rm.TracksScopes = noRAMCache != "" || rm.CachesPooling || rm.Previous != nil && rm.Previous.TracksScopes // Its engine may still answer.
 	if !rm.TracksScopes || !rm.Scopes.Several {
 		return
 	}
 	rm.SeparatesScopes = !rm.DecidesCacheSalt() && !rm.kind.SharesRAMCache(rm.Command, rm.Env)
-	if rm.SeparatesScopes && noRAMCache != "" {
+	switch {
+	case !rm.SeparatesScopes:
+	case noRAMCache != "":
 		rm.SeparateSlots(noRAMCache)
+	case rm.CachesPooling:
+		rm.DropPrefixCache(rm.kind.Isolation.NoPrefixCache)
 	}
 }
 
@@ -46,7 +51,7 @@ func (s *Serving) addScope(ctx context.Context, model string, c openai.Caller) e
 }
 
 // hadOtherCallers reports whether a model or its adapters have read prompts from outside a caller's scope. The usage totals
-// know of calls for which no scope was stored: those before an upgrade, and embeddings.
+// know of calls for which no scope was stored: those before an upgrade, and embeddings that no cache serves.
 func (s *Serving) hadOtherCallers(model string, c openai.Caller) bool {
 	for _, def := range s.store.all() {
 		if def.Name != model && def.Base != model {

@@ -47,3 +47,31 @@ func TestSecondScopeTurnsTheRAMCacheOff(t *testing.T) {
 		unittest.Equal(t, what+": its RAM cache is off", slices.Contains(m.Env, "LLAMA_ARG_CACHE_RAM=0"), c.restarts)
 	}
 }
+
+func TestSecondScopeTurnsTheCacheOfSGLangsEmbedderOff(t *testing.T) {
+	const flag = "--disable-radix-cache"
+	for what, c := range map[string]struct {
+		flags, tenants string
+		restarts       bool
+	}{
+		"one tenant":        {"--is-embedding", "ann ann", false},
+		"two tenants":       {"--is-embedding", "ann bob", true},
+		"a model for chat":  {"", "ann bob", false},
+		"no cache anyway":   {"--is-embedding " + flag, "ann bob", false},
+		"a cache by choice": {"--is-embedding --enable-hierarchical-cache", "ann bob", false},
+	} {
+		s := New(host(t))
+		spec := apitype.ModelSpec{Name: "m", GPUs: "1", Command: strings.Fields("sglang serve --model-path /m " + c.flags)}
+		must(t, s.store.save(t.Context(), newStored(spec, nil, nil)))
+		served := func() *resolvedModel { return s.resolver.propose(nil, s.store.all()).models["m"] }
+		launch := served().Launch
+		for tenant := range strings.FieldsSeq(c.tenants) {
+			must(t, s.addScope(t.Context(), "m", openai.Caller{Tenant: tenant}))
+		}
+		unittest.Equal(t, what+": it restarts", served().Launch != launch, c.restarts)
+		if c.restarts {
+			spec.Command = append(spec.Command, flag)
+		}
+		unittest.Equal(t, what+": its command", served().Command, spec.Command)
+	}
+}

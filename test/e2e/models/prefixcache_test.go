@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/rand"
 	"fmt"
+	"io"
 	"net/http"
 	"strings"
 	"sync"
@@ -153,6 +154,67 @@ func TestLlamaCPPKeepsScopesApart(t *testing.T) {
 	}
 	callers.Wait()
 	wantStarts(2)
+}
+
+// An embedder's answers have no count of cached tokens, but their speed shows a hit. So does the engine's count of decodes,
+// because it reads only a few tokens in each.
+func TestLlamaCPPKeepsEmbeddingsApart(t *testing.T) {
+	hosttest.Long(t)
+	t.Parallel()
+	program, file := hosttest.LanguageModel(t)
+	ctx, s := t.Context(), harness.Serve(t, "2xH100-80GB")
+	add := func(model, flags string) {
+		command := []string{"models", "add", model, "--kind", "embedding", "--gpus", "1", "--engine", "llama.cpp", "--", program, "-m", file}
+		s.MustRun(append(command, strings.Fields("--port $PORT -c 2048 "+flags)...)...)
+	}
+	ann, bob := newCacheCaller(ctx, t, s, "ann"), newCacheCaller(ctx, t, s, "bob")
+	embed := func(c cacheCaller, model, input string) {
+		harness.Must(t, c.call(ctx, http.MethodPost, "/v1/embeddings", map[string]string{"model": model, "input": input}, nil))
+	}
+	starts := func(model string) int {
+		return strings.Count(s.MustRun("models", "logs", model), "server is listening")
+	}
+	counters := func() []string { // one for each engine
+		body, err := openAIClient{s.WaitURL(ctx), s.Token()}.open(ctx, http.MethodGet, "/metrics/engines", nil)
+		harness.Must(t, err)
+		defer body.Close()
+		text, err := io.ReadAll(body)
+		harness.Must(t, err)
+		return strings.Split(string(text), "llamacpp:n_decode_total{")[1:]
+	}
+	decodes := func() (n int) {
+		var all []string
+		harness.Until(ctx, t, "one engine runs", func() bool { all = counters(); return len(all) == 1 })
+		_, value, _ := strings.Cut(all[0], "} ")
+		_, err := fmt.Sscan(value, &n)
+		harness.Must(t, err)
+		return n
+	}
+	cost := func(c cacheCaller, input string) int {
+		before := decodes()
+		embed(c, "last", input)
+		return decodes() - before
+	}
+	newInput := func() string { return secretPrompt() + secretPrompt() + secretPrompt() }
+
+	add("last", "-b 32 -ub 32 -np 2")
+	input := newInput()
+	embed(ann, "last", input)
+	unittest.Equal(t, "decodes of Ann's repetition, while she is alone", cost(ann, input), 1)
+	unittest.Equal(t, "starts for Ann alone", starts("last"), 1)
+	embed(bob, "last", "Hello.")
+
+	input = newInput()
+	first, again, guess := cost(ann, input), cost(ann, input), cost(bob, input)
+	t.Logf("decodes of Ann's input: %d; of her repetition: %d; of Bob's guess: %d", first, again, guess)
+	if again != 1 || guess < first {
+		t.Error("want hits for Ann alone")
+	}
+
+	add("mean", "--embeddings --pooling mean")
+	embed(ann, "mean", "Hello.")
+	embed(bob, "mean", "Hello.")
+	unittest.Equal(t, "starts of an embedder that caches nothing", starts("mean"), 1)
 }
 
 func TestRealVLLMKeepsScopesApart(t *testing.T) {
