@@ -91,6 +91,7 @@ func (f *Files) RemovePurged() (err error) {
 		// The runner deletes an attempt's spec file only after it has confirmed that all its processes are gone.
 		switch {
 		case !f.LookupTask(task).Purged || f.has(attempts, protocol.FileKept) || f.has(attempts, protocol.FileSpec):
+		case f.isOutOfReach(attempts): // A later purge decides.
 		case slices.ContainsFunc(attempts, f.hasUnfetched) || f.has(attempts, protocol.FileOwner) && residents()[task] != 0:
 			err = errors.Join(err, os.WriteFile(f.dir(attempts[0]).Path(protocol.FileKept), nil, 0o600))
 		default:
@@ -98,6 +99,14 @@ func (f *Files) RemovePurged() (err error) {
 		}
 	}
 	return err
+}
+
+// isOutOfReach reports whether a task has left files in WorkDir that are not there now, as while that is not mounted.
+func (f *Files) isOutOfReach(attempts Attempts) bool {
+	return f.has(attempts, protocol.FileWorkDirLeft) && !slices.ContainsFunc(attempts, func(id runner.ID) bool {
+		_, err := os.Lstat(filepath.Join(f.WorkDir, id.String()))
+		return !errors.Is(err, fs.ErrNotExist)
+	})
 }
 
 // hasUnfetched reports whether a member has written a file that nobody has fetched. A directory that cannot be read may
@@ -148,8 +157,8 @@ func (f *Files) OwnerOf(attempts Attempts) (owner protocol.Owner, isKept bool) {
 	return protocol.Owner{}, f.has(attempts, protocol.FileKept)
 }
 
-// RecordOwners names the owners of the working directories that lack one, while their tasks still have records. Those are
-// from before data format 14, or from just before a power loss.
+// RecordOwners names the owners of the working directories that lack one, while their tasks still have records, and notes
+// those that ended tasks have left in WorkDir. Either is missing before data format 14, or just before a power loss.
 func (f *Files) RecordOwners() (err error) {
 	var inWorkDir []runner.ID // Nothing else tells of those in a restored backup of 0.13.0.
 	if f.checkWorkDir() == nil {
@@ -164,6 +173,9 @@ func (f *Files) RecordOwners() (err error) {
 			continue
 		}
 		t := f.LookupTask(task)
+		if hasWorkDir[task] && t.Ended && !f.has(attempts, protocol.FileSpec) && !f.has(attempts, protocol.FileWorkDirLeft) {
+			err = errors.Join(err, os.WriteFile(f.dir(attempts[0]).Path(protocol.FileWorkDirLeft), nil, 0o600))
+		}
 		if owner, _ := f.OwnerOf(attempts); owner.Tenant == "" && t.Tenant != "" {
 			err = errors.Join(err, f.dir(attempts[0]).WriteVolatile(protocol.FileOwner, t.Owner))
 		}

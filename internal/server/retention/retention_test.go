@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"testing"
 	"time"
 
@@ -100,6 +101,36 @@ func TestDirectoryInUseOutlivesItsRecord(t *testing.T) {
 		t.Fatal(err)
 	}
 	unittest.Equal(t, "working directories", holders(s.WorkDir, "uploaded"), "1")
+}
+
+func TestPurgeWaitsForAWorkDirThatIsNotMounted(t *testing.T) {
+	ann := Task{Owner: protocol.Owner{Tenant: "ann"}, Ended: true}
+	s := newStore(t, ann, ann, ann, ann)
+	for task := range 4 {
+		for _, name := range []string{"log-0", "started", "made"} {
+			s.write(s.RunDir, fmt.Sprintf("%d.1.0/%s", task+1, name), 0, -time.Minute)
+		}
+	}
+	s.write(s.WorkDir, "1.1.0/model.pt", 1, -time.Hour)
+	s.write(s.WorkDir, "2.1.0/uploaded", 1, time.Hour)
+	s.write(s.RunDir, "4.1.0/work/uploaded", 1, time.Hour) // 3 has left no directory, and 4 ran as the server's user.
+	if err := s.RecordOwners(); err != nil {
+		t.Fatal(err)
+	}
+	s.tasks = slices.Repeat([]Task{{Ended: true, Purged: true}}, 4)
+
+	mounted := s.WorkDir
+	s.WorkDir = t.TempDir()
+	s.write(s.WorkDir, "5.1.0/file", 1, 0) // A later task has written to the bare mount point.
+	unittest.Equal(t, "the purge", s.RemovePurged(), nil)
+	unittest.Equal(t, "logs meanwhile", holders(s.RunDir, "log-0"), "12")
+
+	s.WorkDir = mounted
+	unittest.Equal(t, "the next purge", s.RemovePurged(), nil)
+	unittest.Equal(t, "logs afterwards", holders(s.RunDir, "log-0"), "1")
+	unittest.Equal(t, "uploads afterwards", holders(s.WorkDir, "uploaded"), "")
+	owner, _ := s.OwnerOf(s.ByTask()[1])
+	unittest.Equal(t, "the owner of the result", owner, ann.Owner)
 }
 
 // Go's module cache has such directories. Only a server that is not root is held up by them.

@@ -373,7 +373,9 @@ func (r *Runner) Forget(_ context.Context, id runner.ID) error {
 	// A working directory stays unless it is empty.
 	_ = os.Remove(dir.Path(protocol.DirWork))
 	if dir.Has(protocol.FileOwner) { // Other tasks must not depend on process.work_dir, which may hang.
-		_ = os.Remove(r.workDirOf(id))
+		if err := os.Remove(r.workDirOf(id)); errors.Is(err, fs.ErrExist) {
+			_ = os.WriteFile(dir.Path(protocol.FileWorkDirLeft), nil, 0o600) // On a full disk, the server's next start writes it.
+		}
 	}
 	return nil
 }

@@ -86,6 +86,9 @@ func TestUsers(t *testing.T) {
 	if len(left) != 1 || left[0] != theirs {
 		t.Errorf("got directories %v, want only the non-empty %s", left, theirs)
 	}
+	if marked, _ := filepath.Glob(filepath.Join(dir, "*", "left")); len(marked) != 1 || marked[0] != dir+"/1.1.0/left" {
+		t.Errorf("got the markers %v, want only that of the directory that is left", marked)
+	}
 }
 
 // A task has its submitter's user, groups, directory, environment, umask and limits. Errors do not reveal paths
