@@ -37,7 +37,8 @@ func (hc *hostChecker) checkDataDir() Result {
 		return warn("the disk of the data directory %s has %s free: the journal and logs may fill it",
 			dir, humanize.IBytes(d.Free)).withFix("df -h " + dir)
 	case d.AccessibleToOthers:
-		return warn("other users can read the data directory %s, which holds tokens and logs", dir).withFix("chmod 700 " + dir)
+		return warn("other users have access to the data directory %s, so only the modes of its files protect the tokens and logs",
+			dir).withFix("chmod 700 " + dir)
 	case !d.Exists:
 		return ok("the data directory %s does not exist yet and can be created: %s free", dir, humanize.IBytes(d.Free))
 	}

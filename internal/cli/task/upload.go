@@ -124,7 +124,7 @@ func (a *app) taskFetchCmd() *cobra.Command {
 		Use: "fetch TASK [DIR]", Short: "Download the files written by a task that ran with --upload",
 		Long: `Downloads the files that a task has written so far, if it runs in an uploaded directory (gpupool run
 --upload .) or in one that the server created. They go into DIR, by default the current directory.
-Files that were modified locally in the meantime are skipped. Files that nobody has fetched stay on
+A local file is replaced unless it is newer than the task's. Files that nobody has fetched stay on
 the server after the task has left the history, until gpupool task remove.`,
 		Example: `  gpupool task fetch 17
   gpupool task fetch 17 results`,

@@ -27,7 +27,7 @@ type Elastic struct {
 	RestartNotice       Duration     `yaml:"warn" default:"30s" range:"1s..24h" doc:"Notice before a task is restarted for a resize or migration."`
 	PoolRestartsPerHour int          `yaml:"per_hour" default:"60" range:"1..1000000" doc:"Maximum number of such restarts per pool and hour."`
 	TaskRestartsPerHour int          `yaml:"per_task" default:"2" range:"1..3600" doc:"Maximum number of such restarts per task and hour."`
-	Exempt              []string     `yaml:"exempt,omitempty" example:"[team-a, keep=yes]" doc:"Tenants, and labels as key=value, whose tasks are exempt from idle reclaim and resizing."`
+	Exempt              []string     `yaml:"exempt,omitempty" example:"[team-a, keep=yes]" doc:"Tenants, and labels as key=value, whose tasks are exempt from on_idle and resizing. A pool's max_idle still applies, and an idle detached shell is still parked."`
 	Checkpoint          []string     `yaml:"gpu_checkpoint,omitempty" example:"[cuda-checkpoint]" doc:"Command that moves a process's GPU memory to host memory and back, with the arguments of NVIDIA's cuda-checkpoint. Default: gpupool calls the driver itself (580 or later); with an older driver, tasks are not parked."`
 
 	Guard Guard `yaml:"guard" doc:"A dynamic pool that exceeds one of these limits falls back to static until its mode is set again (gpupool pools set POOL --mode). 0 disables a limit."`
