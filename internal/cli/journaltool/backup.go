@@ -85,7 +85,7 @@ func exportOf(ctx context.Context, j journal.Journal) ([]byte, error) {
 //
 //  1. Keep servers from opening the journal file.
 //  2. Unpack the archive into a staging directory, and verify it.
-//  3. Carry the current tokens and ID counters over, so that no revoked token returns and no ID is reused.
+//  3. Carry the current tokens, accounts and ID counters over, so that no revoked token returns and no ID is reused.
 //  4. Prepare the new journal: a staged file, or a function that replaces the records in Redis.
 //  5. End the tasks that still run.
 //  6. Move the staged files into the data directory. The replaced ones are kept in r.OldDataDir.

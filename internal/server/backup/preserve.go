@@ -18,14 +18,15 @@ import (
 	"github.com/gpupool/gpupool/internal/journal/portable"
 	"github.com/gpupool/gpupool/internal/server/datadir"
 	"github.com/gpupool/gpupool/internal/server/loop"
+	"github.com/gpupool/gpupool/internal/site/accounts"
 )
 
 // skippedIDs is how many task IDs a restore leaves out if it cannot tell which were used after the backup.
 const skippedIDs = 1_000_000
 
 // CarryOver merges the current tokens and ID counters into the staged backup, so that a restore neither revives revoked
-// tokens nor reuses task or booking IDs. currentExport is an export of the journal being replaced, or nil if that
-// cannot be read. The warning is for the admin, and may be empty.
+// tokens nor reuses task or booking IDs. It also keeps the tenants' accounts. currentExport is an export of the journal
+// being replaced, or nil if that cannot be read. The warning is for the admin, and may be empty.
 func (s *Staged) CarryOver(ctx context.Context, c engine.Config, currentExport []byte) (warning string, err error) {
 	currentID, err := os.ReadFile(filepath.Join(s.dataDir, datadir.InstallationFile))
 	backupID, _ := os.ReadFile(filepath.Join(s.Dir, datadir.InstallationFile)) // A missing file counts as a different installation.
@@ -52,6 +53,8 @@ func (s *Staged) CarryOver(ctx context.Context, c engine.Config, currentExport [
 		warning = fmt.Sprintf("no newer journal of this installation can be read, "+
 			"so tokens that were revoked after the backup are valid again: check gpupool tokens. Task IDs continue at %d",
 			latest.LastTask+1)
+	} else if err := s.keepAccounts(currentState); err != nil {
+		return "", err
 	}
 	merged := restored.merge(latest)
 	if reflect.DeepEqual(restored, merged) { // Nothing changed: keep the staged journal as it is.
@@ -64,6 +67,25 @@ func (s *Staged) CarryOver(ctx context.Context, c engine.Config, currentExport [
 		_, err := portable.Export(ctx, &exportJournal{state: backupState, seq: seq}, w, nil)
 		return err
 	})
+}
+
+// keepAccounts adds to the staged backup the accounts that its tenants have got since, because those own their files. Only
+// the current state tells such a tenant from a later one with its name.
+func (s *Staged) keepAccounts(currentState []byte) error {
+	var current struct {
+		Tenants []work.Tenant `json:"tenants"`
+	}
+	if err := json.Unmarshal(currentState, &current); err != nil {
+		return err
+	}
+	isSame := map[string]bool{}
+	for _, t := range current.Tenants {
+		backedUp, exists := s.state.Tenant(t.Name)
+		isSame[t.Name] = exists && backedUp.Created == t.Created
+	}
+	records, _ := (&accounts.Store{File: filepath.Join(s.dataDir, datadir.Accounts)}).Records() // The restore may be its repair.
+	records = slices.DeleteFunc(records, func(r accounts.Record) bool { return r.Retired || !isSame[r.Tenant] })
+	return (&accounts.Store{File: filepath.Join(s.Dir, datadir.Accounts)}).AddMissing(records)
 }
 
 // keepCurrent exempts entries of the data directory from the restore, if the first of them exists.

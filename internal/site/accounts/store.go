@@ -110,7 +110,7 @@ func (s *Store) restore(r Record) (people.Account, error) {
 
 // create adds an account under a UID that no tenant has had.
 func (s *Store) create(tenant string, records []Record) (account people.Account, err error) {
-	used := s.ownersOfHomes() // A restored file lacks the accounts that were created after its backup.
+	used := s.ownersOfHomes() // A restored file may lack accounts that were created after its backup.
 	for _, r := range records {
 		used[r.UID] = true
 	}
@@ -151,6 +151,21 @@ func (s *Store) ownersOfHomes() map[uint32]bool {
 		}
 	}
 	return owners
+}
+
+// AddMissing stores the records of those tenants that have no account.
+func (s *Store) AddMissing(others []Record) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	records, err := s.Records()
+	missing := slices.DeleteFunc(slices.Clone(others), func(r Record) bool { return indexOf(records, r.Tenant) >= 0 })
+	if len(missing) == 0 {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	return s.save(append(records, missing...))
 }
 
 // Retire detaches a tenant's name from its account, which keeps its files.
