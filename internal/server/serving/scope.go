@@ -2,9 +2,12 @@ package serving
 
 import (
 	"context"
+	"errors"
 
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/catalog"
+	"github.com/gpupool/gpupool/internal/models/endpoint"
+	"github.com/gpupool/gpupool/internal/models/modelfile"
 	"github.com/gpupool/gpupool/internal/models/openai"
 )
 
@@ -12,7 +15,11 @@ import (
 func (rm *resolvedModel) applyScopes() {
 	noRAMCache := rm.kind.Isolation.NoRAMCache
 	rm.Scopes = rm.stored.Scopes
-	rm.CachesPooling = rm.kind.CachesPooling(rm.Command, rm.Env, rm.files.Info)
+	// Files that cannot be read just now may be an encoder's, which has no cache. No new engine could load them, so a
+	// separation that began now would only keep callers from the running one.
+	isUnreadable := rm.files.err != nil && !errors.Is(rm.files.err, modelfile.ErrNotLocal)
+	mustPostpone := isUnreadable && rm.Scopes == endpoint.Scopes{}
+	rm.CachesPooling = !mustPostpone && rm.kind.CachesPooling(rm.Command, rm.Env, rm.files.Info)
 	rm.TracksScopes = noRAMCache != "" || rm.CachesPooling || rm.Previous != nil && rm.Previous.TracksScopes // Its engine may still answer.
 	if !rm.TracksScopes || !rm.Scopes.Several {
 		return

@@ -75,3 +75,28 @@ func TestSecondScopeTurnsTheCacheOfSGLangsEmbedderOff(t *testing.T) {
 		unittest.Equal(t, what+": its command", served().Command, spec.Command)
 	}
 }
+
+// A server may start while the files of a running encoder are not mounted. A second scope would then wait for an engine
+// that cannot start.
+func TestUnreadableFilesBeginNoSeparation(t *testing.T) {
+	for what, c := range map[string]struct {
+		source, tenants string
+		want            bool
+	}{
+		"missing":                    {"-m /missing/m.gguf", "", false},
+		"missing, and known to pool": {"-m /missing/m.gguf", "ann", true},
+		"missing, and separated":     {"-m /missing/m.gguf", "ann bob", true},
+		"left to the engine":         {"-hf example/not-downloaded", "", true},
+	} {
+		s := New(host(t))
+		spec := apitype.ModelSpec{Name: "m", GPUs: "1", Command: strings.Fields("llama-server --embeddings " + c.source)}
+		must(t, s.store.save(t.Context(), newStored(spec, nil, nil)))
+		for tenant := range strings.FieldsSeq(c.tenants) {
+			must(t, s.addScope(t.Context(), "m", openai.Caller{Tenant: tenant}))
+		}
+		if read := s.described("m").metadataRead; read != nil {
+			read.wait(t.Context())
+		}
+		unittest.Equal(t, what+": its scopes are kept apart", s.described("m").CachesPooling, c.want)
+	}
+}
