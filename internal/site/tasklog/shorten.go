@@ -90,3 +90,18 @@ func (w *Writer) spareDisk() {
 		_ = shorten(middle(w.dir, w.segmentSize, w.keepSegments), enough) // The next check tries again.
 	}
 }
+
+// withinQuota calls write, and once more if the log can make room in a quota that it has met. The quota of a user or of a
+// network volume does not show in Disk, so nothing tells how much is enough. The log therefore gives up its whole middle,
+// and grows none again: it would fill the quota anew, and fail a checkpoint.
+func (w *Writer) withinQuota(write func() error) error {
+	err := write()
+	if !errors.Is(err, syscall.EDQUOT) || w.disk == nil || len(middle(w.dir, w.segmentSize, w.keepSegments)) == 0 {
+		return err
+	}
+	w.prune = func() {
+		_ = shorten(middle(w.dir, w.segmentSize, w.keepSegments), func() bool { return false }) // The next segment tries again.
+	}
+	w.prune()
+	return write()
+}

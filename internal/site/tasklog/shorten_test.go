@@ -2,7 +2,10 @@ package tasklog
 
 import (
 	"bytes"
+	"io"
 	"math/rand/v2"
+	"os"
+	"syscall"
 	"testing"
 
 	"github.com/gpupool/gpupool/internal/site/runner"
@@ -57,6 +60,56 @@ func TestOnlyTheMiddleGoes(t *testing.T) {
 		if want := length - storedBytes(w.dir); missing != want {
 			t.Errorf("seed %d: the reader announces %d missing bytes, want %d", seed, missing, want)
 		}
+	}
+}
+
+// withQuota makes w's writes fail once its log has *quota bytes. Its disk shows plenty of room, as a network volume does.
+func withQuota(w *Writer, quota *int64) {
+	w.disk = func() Disk { return Disk{Size: 1 << 50, Free: 1 << 49} }
+	w.appendTo = func(f *os.File, b []byte) (int, error) {
+		if room := max(*quota-storedBytes(w.dir), 0); room < int64(len(b)) {
+			n, _ := f.Write(b[:room])
+			return n, &os.PathError{Op: "write", Path: f.Name(), Err: syscall.EDQUOT}
+		}
+		return f.Write(b)
+	}
+}
+
+func TestALogGivesWayToAQuota(t *testing.T) {
+	const segment, keep, line = 1000, 3, 70
+	output := make([]byte, 1000*line)
+	for i := range output {
+		output[i] = byte(i % 251)
+	}
+	for _, quota := range []int64{10_001, 45_678, int64(len(output)) - 1} { // The last is reached by the final line.
+		w := NewWriter(t.TempDir(), segment, keep)
+		withQuota(w, &quota)
+		for at := 0; at < len(output); at += line {
+			_, _ = w.Stream(at%3 == 0).Write(output[at : at+line])
+		}
+		w.Close()
+
+		got, _ := io.ReadAll(openAll(t, w.dir, false))
+		if !bytes.HasPrefix(got, output[:segment]) || !bytes.HasSuffix(got, output[len(output)-keep*segment:]) {
+			t.Errorf("with a quota of %d, the log has lost its beginning or its end", quota)
+		}
+		if size := storedBytes(w.dir); size > (keep+2)*(segment+line) {
+			t.Errorf("the log keeps %d bytes of a quota of %d from the user's checkpoints", size, quota)
+		}
+	}
+}
+
+func TestAQuotaThatOthersFilledLeavesALaterLogWhole(t *testing.T) {
+	w, quota := NewWriter(t.TempDir(), 1000, 3), int64(0)
+	withQuota(w, &quota)
+	_, _ = w.Stream(false).Write([]byte("lost"))
+	quota = 1 << 30
+	for range 100 {
+		_, _ = w.Stream(false).Write(make([]byte, 500))
+	}
+	w.Close()
+	if got := storedBytes(w.dir); got != 100*500 {
+		t.Errorf("the log has %d bytes, want all %d that came after the shortage", got, 100*500)
 	}
 }
 

@@ -24,6 +24,8 @@ type Writer struct {
 	prune func()      // deletes what a new segment makes needless; optional
 	disk  func() Disk // of dir; nil unless the writer watches it
 
+	appendTo func(*os.File, []byte) (int, error) // tests replace it
+
 	pacing     sync.Mutex // held by a Stream while it waits for the reader and writes
 	readerGone bool       // the last wait for a reader timed out; guarded by pacing
 
@@ -63,7 +65,7 @@ func newWriter(dir string, size int64, keep int) *Writer {
 	// A full disk may allow no new file, so create a spare one now. If the last write fails, Close renames it to an
 	// empty segment that shows readers the gap. This is best effort.
 	_ = os.WriteFile(filepath.Join(dir, fileSpare), nil, 0o600)
-	return &Writer{dir: dir, segmentSize: size, keepSegments: keep, subscribers: map[chan struct{}]bool{}}
+	return &Writer{dir: dir, segmentSize: size, keepSegments: keep, appendTo: (*os.File).Write, subscribers: map[chan struct{}]bool{}}
 }
 
 // stderrRange is a range of offsets that is standard error. It is stored as two little-endian 64-bit numbers.
@@ -116,18 +118,22 @@ func (w *Writer) write(b []byte, stderr bool) (rotated bool) {
 }
 
 // store appends to the current segment, and returns how many bytes fitted.
-func (w *Writer) store(b []byte, stderr bool) int {
+func (w *Writer) store(b []byte, stderr bool) (stored int) {
 	if stderr { // The range is stored first, so that no reader takes the bytes for standard output.
 		if w.stderrRangeCount == 0 || w.lastStderrRange.To != w.offset { // Start a new range, unless these bytes continue the last one.
 			w.lastStderrRange.From = w.offset
 			w.stderrRangeCount++
 		}
-		if w.endStderrRange(w.offset+int64(len(b))) != nil {
+		if w.withinQuota(func() error { return w.endStderrRange(w.offset + int64(len(b))) }) != nil {
 			return 0
 		}
 	}
-	n, _ := w.log.Write(b) // If w.log is nil, n is 0.
-	return n
+	_ = w.withinQuota(func() error { // The count tells the caller.
+		n, err := w.appendTo(w.log, b[stored:]) // If w.log is nil, n is 0.
+		stored += n
+		return err
+	})
+	return stored
 }
 
 // writerFunc is an io.Writer that cannot fail.
