@@ -754,7 +754,7 @@ components:
           minimum: 1
           type: integer
         last:
-          description: "Default: first. Unfinished tasks within a range are skipped, as are those of others."
+          description: "Default: first. Unfinished tasks within a range are skipped, as are those that the caller cannot see. A range with the tasks of several tenants is refused."
           format: int64
           maximum: 9007199254740992
           minimum: 0
@@ -2783,7 +2783,7 @@ components:
             - string
             - "null"
         user:
-          description: "Unix user of the engine; default: the user who adds it unless that is root, else process.default_user, else the server's own"
+          description: "Unix user of the engine; default: the user who adds it unless that is root, else process.users.models, else process.default_user, else the server's own"
           maxLength: 256
           pattern: ^[^\x00]*$
           patternDescription: a string without a zero byte

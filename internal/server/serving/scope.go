@@ -2,9 +2,12 @@ package serving
 
 import (
 	"context"
+	"errors"
 
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/catalog"
+	"github.com/gpupool/gpupool/internal/models/endpoint"
+	"github.com/gpupool/gpupool/internal/models/modelfile"
 	"github.com/gpupool/gpupool/internal/models/openai"
 )
 
@@ -12,13 +15,22 @@ import (
 func (rm *resolvedModel) applyScopes() {
 	noRAMCache := rm.kind.Isolation.NoRAMCache
 	rm.Scopes = rm.stored.Scopes
-	rm.TracksScopes = noRAMCache != "" || rm.Previous != nil && rm.Previous.TracksScopes // Its engine may still answer.
+	// Files that cannot be read just now may be an encoder's, which has no cache. No new engine could load them, so a
+	// separation that began now would only keep callers from the running one.
+	isUnreadable := rm.files.err != nil && !errors.Is(rm.files.err, modelfile.ErrNotLocal)
+	mustPostpone := isUnreadable && rm.Scopes == endpoint.Scopes{}
+	rm.CachesPooling = !mustPostpone && rm.kind.CachesPooling(rm.Command, rm.Env, rm.files.Info)
+	rm.TracksScopes = noRAMCache != "" || rm.CachesPooling || rm.Previous != nil && rm.Previous.TracksScopes // Its engine may still answer.
 	if !rm.TracksScopes || !rm.Scopes.Several {
 		return
 	}
 	rm.SeparatesScopes = !rm.DecidesCacheSalt() && !rm.kind.SharesRAMCache(rm.Command, rm.Env)
-	if rm.SeparatesScopes && noRAMCache != "" {
+	switch {
+	case !rm.SeparatesScopes:
+	case noRAMCache != "":
 		rm.SeparateSlots(noRAMCache)
+	case rm.CachesPooling:
+		rm.DropPrefixCache(rm.kind.Isolation.NoPrefixCache)
 	}
 }
 
@@ -46,7 +58,7 @@ func (s *Serving) addScope(ctx context.Context, model string, c openai.Caller) e
 }
 
 // hadOtherCallers reports whether a model or its adapters have read prompts from outside a caller's scope. The usage totals
-// know of calls for which no scope was stored: those before an upgrade, and embeddings.
+// know of calls for which no scope was stored: those before an upgrade, and embeddings that no cache serves.
 func (s *Serving) hadOtherCallers(model string, c openai.Caller) bool {
 	for _, def := range s.store.all() {
 		if def.Name != model && def.Base != model {
