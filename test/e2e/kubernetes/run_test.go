@@ -18,6 +18,7 @@ import (
 	"time"
 
 	install "github.com/gpupool/gpupool/deploy/kubernetes"
+	"github.com/gpupool/gpupool/internal/site/kubernetes/controlplane"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/nodetest"
 	"github.com/gpupool/gpupool/test/harness"
 )
@@ -51,6 +52,7 @@ func TestKubernetesRunOnNodes(t *testing.T) {
 		{"shared homes", (*labCluster).runsAtHome},
 		{"model by source", (*labCluster).servesSource},
 		{"adopted pod", (*labCluster).showsAdoptedLogs},
+		{"input without an API server", (*labCluster).reportsInputCutByAPIServer},
 	} {
 		t.Run(x.name, func(t *testing.T) { x.run(&labCluster{c.in(t), c.log}) })
 	}
@@ -393,6 +395,17 @@ func (c *labCluster) reportsCutInput() {
 		if name == "delivered" && got.Stdout != "1\non\n999\n" {
 			c.T.Errorf("%s: %s", name, got)
 		}
+	}
+}
+
+// reportsInputCutByAPIServer: the program ends as soon as its stream breaks, like one that leaves input unread.
+func (c *labCluster) reportsInputCutByAPIServer() {
+	b := c.beginWithInput(c.openPipe("1\n"), inBusybox("cat")...)
+	c.until("it has written", func() bool { return b.stdout.String() == "1\n" })
+	c.StopComponent(controlplane.APIServer, syscall.SIGKILL)
+	harness.Must(c.T, c.StartComponent(c.ctx, controlplane.APIServer))
+	if got := b.wait(); got.Code == 0 || !strings.Contains(got.Stderr, "only part of its input") {
+		c.T.Error(got)
 	}
 }
 
