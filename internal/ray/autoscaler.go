@@ -230,9 +230,11 @@ func (a *autoscaler) submit(ctx context.Context, shape workerShape, mayBorrow bo
 	if mayBorrow {
 		spec.Requeue = new(true) // Ray drains a worker that is preempted, and runs its tasks again.
 	}
-	spec.OnIdle = "yield"  // Preempt it if it is idle while other tasks are queued.
-	if shape.members > 1 { // It is a gang of several nodes.
-		spec.OnIdle = "keep"
+	// An idle GPU does not show that a worker is empty, since it may host an actor. So a worker is preempted for queued tasks
+	// only if it reports Ray's load. A pod and a gang of several nodes do not.
+	spec.OnIdle = "keep"
+	if spec.Image == "" && shape.members <= 1 {
+		spec.OnIdle = "yield"
 	}
 	if spec.Image != "" {
 		a.configurePod(&spec, shape)

@@ -86,3 +86,37 @@ func TestWorkerWithoutAnAddressFails(t *testing.T) {
 		t.Error("it has succeeded")
 	}
 }
+
+// A worker that reports no load is idle whenever its GPUs are, also while it hosts an actor.
+func TestOnlyWorkersThatReportTheirLoadYield(t *testing.T) {
+	var got apitype.TaskSpec
+	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if err := json.NewDecoder(r.Body).Decode(&got); err != nil {
+			t.Error(err)
+		}
+		fmt.Fprint(w, `{"id":1,"state":"starting"}`)
+	}))
+	defer s.Close()
+	api, err := client.New(s.URL, "x")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for name, c := range map[string]struct {
+		image   string
+		members int
+		want    string
+	}{
+		"a process": {"", 1, "yield"},
+		"a gang":    {"", 2, "keep"},
+		"a pod":     {"rayproject/ray", 1, "keep"},
+	} {
+		a := &autoscaler{Cluster: Cluster{API: api}, gcs: &gcs{}, workers: map[uint64]*worker{}}
+		a.Worker.Image = c.image
+		if err := a.submit(t.Context(), workerShape{gpus: 1, members: c.members}, false /* mayBorrow */); err != nil {
+			t.Fatal(err)
+		}
+		if got.OnIdle != c.want {
+			t.Errorf("%s has on-idle %q, want %q", name, got.OnIdle, c.want)
+		}
+	}
+}
