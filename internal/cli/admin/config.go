@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"io"
@@ -13,6 +14,7 @@ import (
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/deploy/prometheus"
+	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 	"github.com/gpupool/gpupool/internal/cli/format"
 	"github.com/gpupool/gpupool/internal/server/config"
 )
@@ -54,14 +56,16 @@ func (a *app) configCmd() *cobra.Command {
 	return c
 }
 
-// checkConfig fails with all that a server would refuse: the file, entries of its lists, or files that it names.
+// checkConfig fails with all that a server would refuse: the file, entries of its lists, files that it names, or tokens.
 func (a *app) checkConfig(ctx context.Context, path string) (config.Config, error) {
 	cfg, err := a.loadConfig(path)
 	if err != nil {
 		return cfg, err
 	}
 	if a.CheckConfig != nil {
-		err = a.CheckConfig(ctx, cfg)
+		served := cfg
+		served.Server.Data, _ = cmdenv.DataDir(cmp.Or(a.Flags.Data, cfg.Server.Data)) // A user without a home can still check the rest.
+		err = a.CheckConfig(ctx, served)
 	}
 	return cfg, errors.Join(cfg.Refused.Err(), err)
 }

@@ -82,8 +82,8 @@ func auditQuarters(c config.Audit) int {
 	return audit.DefaultQuarters
 }
 
-// Check fails if a certificate or key that the configuration names cannot be used, or if its address needs TLS and has
-// none. It changes nothing.
+// Check fails if a certificate or key that the configuration names cannot be used, if a token file of its data directory is
+// damaged, or if its address needs TLS and has none. It changes nothing.
 func Check(c config.Config) error {
 	a := &Access{config: c, log: slog.New(slog.DiscardHandler)}
 	var keyErr error
@@ -94,7 +94,9 @@ func Check(c config.Config) error {
 	if addr, resolveErr := net.ResolveTCPAddr("tcp", c.Server.Listen); err == nil && resolveErr == nil {
 		err = a.CheckListenAddr(addr)
 	}
-	return errors.Join(keyErr, err)
+	return errors.Join(keyErr, err,
+		datadir.CheckToken(c.DataPath(datadir.AdminToken), "admin", api.NewAdminToken),
+		datadir.CheckToken(c.DataPath(datadir.MetricsToken), "metrics", api.NewMetricsToken))
 }
 
 func (a *Access) loadCertificates() (err error) {

@@ -132,3 +132,29 @@ func TestRaisedAuditLogGetsMoreOfItsDisk(t *testing.T) {
 		t.Errorf("got %d quarters by default and %d when raised, want 1 and 3", byDefault, raised)
 	}
 }
+
+func TestCheckReadsTheTokenFiles(t *testing.T) {
+	for _, name := range []string{datadir.AdminToken, datadir.MetricsToken} {
+		for content, isRefused := range map[string]bool{"short\n": true, "gpa_0123456789abcdef": true, "gpa_0123456789abcdef\n": false} {
+			var c config.Config
+			c.Server.Listen, c.Server.Data = "127.0.0.1:0", filepath.Dir(tempFile(t, name, content))
+			t.Setenv("CREDENTIALS_DIRECTORY", "")
+			if err := Check(c); (err != nil) != isRefused {
+				t.Errorf("%s with %q: got %v, want an error: %t", name, content, err, isRefused)
+			}
+			if files, _ := os.ReadDir(c.Server.Data); len(files) != 1 {
+				t.Errorf("the check has made a token: %v", files)
+			}
+			t.Setenv("CREDENTIALS_DIRECTORY", filepath.Dir(tempFile(t, name, "credential")))
+			must(t, Check(c)) // The server would not read the file.
+		}
+	}
+}
+
+// The server may run as another user. A directory in the file's place is unreadable for root too.
+func TestCheckSkipsAnUnreadableTokenFile(t *testing.T) {
+	var c config.Config
+	c.Server.Listen, c.Server.Data = "127.0.0.1:0", t.TempDir()
+	must(t, os.Mkdir(c.DataPath(datadir.AdminToken), 0o700))
+	must(t, Check(c))
+}

@@ -60,19 +60,8 @@ func Installation(dataDir string) (string, error) {
 // Token reads the token at path, or generates and stores one. A Credential with the file's name takes precedence, and
 // is not stored. kind names the token in errors.
 func Token(path, kind string, generate func() string) (string, error) {
-	if t := Credential(filepath.Base(path)); t != "" {
-		return t, nil
-	}
-	b, err := os.ReadFile(path)
-	if err == nil {
-		t, err := ParseToken(b, len(generate()))
-		if err != nil {
-			return "", fmt.Errorf("%s is %w: restore it from a backup, or remove it, and the next start makes a new %s token", path, err, kind)
-		}
-		return t, nil
-	}
-	if !errors.Is(err, fs.ErrNotExist) {
-		return "", fmt.Errorf("the %s token cannot be read: %w", kind, err)
+	if t, err := readToken(path, kind, generate); !errors.Is(err, fs.ErrNotExist) {
+		return t, err
 	}
 	t := generate()
 	// Unlike a rename, a link fails if the file exists.
@@ -82,6 +71,31 @@ func Token(path, kind string, generate func() string) (string, error) {
 		return "", err
 	}
 	return t, fsutil.SyncDir(filepath.Dir(path))
+}
+
+// CheckToken fails if Token would refuse the file's content. It changes nothing. A file that this user cannot read passes,
+// since the server may run as another.
+func CheckToken(path, kind string, generate func() string) error {
+	_, err := readToken(path, kind, generate)
+	if _, isUnreadable := errors.AsType[*fs.PathError](err); isUnreadable {
+		return nil
+	}
+	return err
+}
+
+func readToken(path, kind string, generate func() string) (string, error) {
+	if t := Credential(filepath.Base(path)); t != "" {
+		return t, nil
+	}
+	b, err := os.ReadFile(path)
+	if err != nil {
+		return "", fmt.Errorf("the %s token cannot be read: %w", kind, err)
+	}
+	t, err := ParseToken(b, len(generate()))
+	if err != nil {
+		return "", fmt.Errorf("%s is %w: restore it from a backup, or remove it, and the next start makes a new %s token", path, err, kind)
+	}
+	return t, nil
 }
 
 // minTokenLength holds a prefix and 64 bits in hexadecimal.
