@@ -62,6 +62,9 @@ func (p *pauseWatch) observe(outcomes []engine.Copy) (result, why string) {
 	case slices.Contains(outcomes, engine.CopyMissed) || p.damaged > 0:
 		p.settled = !mayRepeat
 		p.tooSlow = slices.Contains(outcomes, engine.CopyMissed)
+		if p.damaged > 0 {
+			return apitype.PauseUnchecked, "one answer of the check went wrong at a pause, and later trials could not tell why"
+		}
 		return apitype.PauseUnchecked, "too few of the check's answers spanned a sleep"
 	}
 	return apitype.PauseUnchecked, "it does not copy the check's words even without a pause"

@@ -146,6 +146,18 @@ func TestWhatTrialsSettle(t *testing.T) {
 	}
 }
 
+func TestUncheckedPauseSaysWhy(t *testing.T) {
+	for first, want := range map[engine.Copy]string{engine.CopyDamaged: "went wrong at a pause", engine.CopyMissed: "too few"} {
+		var watch pauseWatch
+		result, why := watch.observe([]engine.Copy{first})
+		for !watch.settled {
+			result, why = watch.observe([]engine.Copy{engine.CopyMissed})
+		}
+		unittest.Equal(t, "the result", result, apitype.PauseUnchecked)
+		unittest.Contains(t, "the reason", why, want)
+	}
+}
+
 func TestOperatorsSleepRepeatsTrialsThatWereTooSlow(t *testing.T) {
 	for outcome, want := range map[engine.Copy]bool{engine.CopyMissed: true, engine.CopyUnable: false, engine.CopyIntact: false} {
 		var watch pauseWatch
