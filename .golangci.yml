@@ -98,6 +98,9 @@ linters:
       disabled-checks:
         - commentedOutCode # formulas in comments look like code to it
         - commentFormatting
+    modernize:
+      disable:
+        - embedlit # as with QF1008: naming the embedded struct shows where its fields belong
     nolintlint:
       require-explanation: true
       require-specific: true

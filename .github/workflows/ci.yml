@@ -27,7 +27,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-go@v6
         with:
-          go-version: '1.26' # as in release.yml
+          go-version: '1.27' # as in release.yml
           check-latest: true
       - if: matrix.target != 'lint'
         uses: mamba-org/setup-micromamba@v3 # for llama.cpp and the release's C compiler

@@ -17,7 +17,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-go@v6
         with:
-          go-version: '1.26' # The newest patch: go.mod's lacks security fixes, and is too old for tools/release.mod.
+          go-version: '1.27' # The newest patch: go.mod's lacks security fixes.
           check-latest: true
           cache: false
       - uses: mamba-org/setup-micromamba@v3 # for the C compilers

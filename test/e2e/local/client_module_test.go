@@ -29,8 +29,8 @@ func TestClientExample(t *testing.T) {
 	module := t.TempDir()
 	for name, text := range map[string]string{
 		"main.go": strings.NewReplacer("package client_test", "package main", "func Example()", "func main()").Replace(string(example)),
-		"go.mod":  "module example.com/outside\n\ngo 1.26.0\n",
-		"go.work": fmt.Sprintf("go 1.26.0\n\nuse .\nuse %q\n", root),
+		"go.mod":  "module example.com/outside\n\ngo 1.27.0\n",
+		"go.work": fmt.Sprintf("go 1.27.0\n\nuse .\nuse %q\n", root),
 	} {
 		if err := os.WriteFile(filepath.Join(module, name), []byte(text), 0o600); err != nil {
 			t.Fatal(err)

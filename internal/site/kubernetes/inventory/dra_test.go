@@ -70,7 +70,7 @@ func TestDevicesInSlice(t *testing.T) {
 	_, slice := kubetest.DRANode("n")
 	slice.Spec.Devices[0].Attributes["type"] = resourcev1.DeviceAttribute{StringValue: new("vfio")}
 	slice.Spec.Devices[1].ConsumesCounters = []resourcev1.DeviceCounterConsumption{{
-		Counters: map[string]resourcev1.Counter{"memory-slice-5": {}, "memory-slice-4": {}, "multiprocessors": {}},
+		Counters: map[string]resourcev1.CounterRequirement{"memory-slice-5": {}, "memory-slice-4": {}, "multiprocessors": {}},
 	}}
 	if got := devicesIn(slice); len(got) != 1 || got[0].start != 4 || got[0].units != 2 {
 		t.Errorf("got %+v, want one device in the memory slices 4 and 5", got)
