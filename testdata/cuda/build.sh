@@ -15,7 +15,7 @@ fi
 # Two builds at once end with one whole file all the same.
 temp=$(mktemp -d "$out/.build-XXXXXX")
 trap 'rm -rf "$temp"' EXIT
-flags=(-std=gnu11 -O1 -g -fPIC -shared -Wall -Wextra -Wno-unused-function -Wl,-soname,libcuda.so.1)
+flags=(-std=gnu2x -O1 -g -fPIC -shared -Wall -Wextra -Wno-unused-function -Wl,-soname,libcuda.so.1)
 "$cc" "${flags[@]}" -DOLD -o "$temp/old.so" cuda.c
 "$cc" "${flags[@]}" -o "$temp/new.so" cuda.c
 mv "$temp/old.so" "$out/old/libcuda.so.1"

@@ -30,11 +30,11 @@ sed 's,//.*,,' "$header/nvml.h" | grep -oE 'DECLDIR +nvml\w+' | awk '{print "__a
   echo '};'
 } >"$temp/old.map"
 
-flags=(-std=gnu11 -O1 -g -fPIC -shared -Wall -Wextra -I"$header" -Wl,-soname,libnvidia-ml.so.1
+flags=(-std=gnu2x -O1 -g -fPIC -shared -Wall -Wextra -I"$header" -Wl,-soname,libnvidia-ml.so.1
   -ffile-prefix-map="$temp=." -ffile-prefix-map="$PWD=." -ffile-prefix-map="$header=.")
 "$cc" "${flags[@]}" -o "$temp/old.so" src/*.c -Wl,--version-script="$temp/old.map" -lpthread
 "$cc" "${flags[@]}" -o "$temp/new.so" src/*.c "$temp/rest.c" -lpthread
-"$cc" -std=gnu11 -O1 -Wall -Wextra -I"$header" -o "$temp/gpu-process" src/process/main.c src/*.c -lpthread
+"$cc" -std=gnu2x -O1 -Wall -Wextra -I"$header" -o "$temp/gpu-process" src/process/main.c src/*.c -lpthread
 mv "$temp/gpu-process" "$out/gpu-process"
 mv "$temp/old.so" "$out/old/libnvidia-ml.so.1"
 
