@@ -3,8 +3,8 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-packages='jupyterlab==4.7.0 jupyter_server==2.21.3 jupyter_client==8.10.0 ipykernel==7.4.0 jupyterhub==6.1.1'
-proxy=configurable-http-proxy@5.3.0
+packages='jupyterlab==4.7.1 jupyter_server==2.21.3 jupyter_client==8.10.0 ipykernel==7.4.0 jupyterhub==6.3.0'
+proxy=configurable-http-proxy@5.4.0
 out=bin/jupyter
 [[ $(cat $out/version 2>/dev/null) != "$packages $proxy" ]] || exit 0
 echo "fetching JupyterLab and JupyterHub into $out: once, 60 MB"

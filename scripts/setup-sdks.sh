@@ -3,7 +3,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-packages='anthropic==2.25.0 litellm==1.114.2 huggingface_hub==2.9.0'
+packages='anthropic==2.25.0 litellm==1.116.0 huggingface_hub==2.10.0'
 out=bin/sdks
 [[ $(cat $out/version 2>/dev/null) != "$packages" ]] || exit 0
 echo "fetching Anthropic's SDK and LiteLLM into $out: once, 330 MB"

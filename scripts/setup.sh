@@ -154,19 +154,20 @@ need_ray() {
     touch "bin/ray/$version"
   else
     rm -rf bin/ray
-    echo "gpupool: Ray could not be installed: its tests are skipped." >&2
+    echo "gpupool: Ray could not be installed, so its tests are skipped. It has no build for a Python after $(cat .python-version)." >&2
   fi
 }
 
 # OpenAI's own clients (Apache-2.0), which ask the endpoint for models in its tests.
-CLIENTS='openai==3.74.1 openai@6.49.0'
+CLIENTS='openai==3.80.0 openai@7.83.0'
 need_clients() {
   local out=bin/openai
   [[ $(cat $out/version 2>/dev/null) != "$CLIENTS" ]] || return 0
   { command -v python3 && command -v npm; } >/dev/null || return 0 # the tests say that they are not there
   echo "fetching OpenAI's clients: once, 30 MB"
   rm -rf $out && mkdir -p $out
-  if python3 -m pip install -q --disable-pip-version-check --only-binary :all: --target $out/python ${CLIENTS% *} 2>$out/errors &&
+  if python3 -m venv $out/python >$out/errors 2>&1 &&
+    $out/python/bin/pip install -q --disable-pip-version-check --only-binary :all: ${CLIENTS% *} 2>$out/errors &&
     npm install --silent --no-audit --no-fund --prefix $out ${CLIENTS#* } 2>>$out/errors; then
     echo "$CLIENTS" >$out/version
   else

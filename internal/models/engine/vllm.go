@@ -34,7 +34,7 @@ func vLLM() Kind {
 	return Kind{
 		Name:                 "vllm",
 		Program:              "vllm",
-		Install:              "python3 -m venv ~/vllm && . ~/vllm/bin/activate && " + installVLLM + " (with Python 3.11 or later)",
+		Install:              "python3 -m venv ~/vllm && . ~/vllm/bin/activate && " + installVLLM + " (with Python 3.11 to 3.14)",
 		HealthPath:           "/health", // also answers 200 while it sleeps
 		CanSetKVSize:         true,
 		PreallocatesKV:       true,

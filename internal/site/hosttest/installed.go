@@ -39,10 +39,10 @@ func LanguageModel(t testing.TB) (server, model string) {
 // OpenAI returns commands that exercise an endpoint with OpenAI's Python and JavaScript clients.
 func OpenAI(t testing.TB) (python, node []string) {
 	t.Helper()
-	RequirePrograms(t, "python3", "node")
+	RequirePrograms(t, "node")
 	dir := requireInstalled(t, "openai", "version", "OpenAI's clients are not installed (scripts/setup.sh tests)")
 	testdataDir := filepath.Join(RepoRoot(t), "testdata", "openai")
-	return []string{"env", "PYTHONPATH=" + filepath.Join(dir, "python"), "python3", filepath.Join(testdataDir, "client.py")},
+	return []string{filepath.Join(dir, "python", "bin", "python"), filepath.Join(testdataDir, "client.py")},
 		[]string{
 			"env",
 			"OPENAI_CLIENT=" + filepath.Join(dir, "node_modules", "openai", "index.mjs"),
