@@ -29,44 +29,46 @@ func (a *app) attachCmd() *cobra.Command {
 		Long: `Streams a task's output, and connects your terminal if the task has one (run -it). Ctrl-p Ctrl-q
 detaches and leaves the task running.`,
 		Args: cobra.ExactArgs(1),
-		RunE: a.OnTask(func(ctx context.Context, api *client.Client, id uint64) error {
-			t, err := api.Task(ctx, id)
-			if err == nil && t.State == "parked" {
-				a.PrintErrf("task %d is parked: waking it\n", id)
-				t, err = api.Act(ctx, id, "wake")
-			}
-			if err != nil {
-				return err
-			}
-			f := followOptions{}
-			hasTTY := t.OnTerminal
-			ended := t.Terminal() // This means a terminal state, and has nothing to do with a TTY.
-			if hasTTY && !ended {
-				if !cmdenv.IsTerminal(a.In) {
-					return fmt.Errorf("task %d has a terminal, but standard input is not one: use gpupool logs -f %d to see its output", id, id)
-				}
-				f = followOptions{input: true, terminal: true, replayBytes: scrollback}
-			}
-			detached, err := a.follow(ctx, api, id, f)
-			if detached || errors.Is(err, context.Canceled) {
-				a.PrintErrf("\ndetached from task %d\n", id)
-				if detached {
-					return nil
-				}
-				return cmdenv.Exit(128 + int(syscall.SIGINT)) // A script must not take this for success.
-			}
-			if err == nil {
-				t, err = a.awaitEnd(ctx, api, t)
-			}
-			if cmdenv.APIError(err).Code == client.CodeUnauthorized {
-				a.PrintErrf("task %d was not cancelled; to reattach: gpupool attach %[1]d\n", id)
-			}
-			if err != nil {
-				return err
-			}
-			return a.exitWith(t, 0) // 0: no signal was forwarded
-		}),
+		RunE: a.OnTask(a.attach),
 	}
+}
+
+func (a *app) attach(ctx context.Context, api *client.Client, id uint64) error {
+	t, err := api.Task(ctx, id)
+	if err == nil && t.State == "parked" {
+		a.PrintErrf("task %d is parked: waking it\n", id)
+		t, err = api.Act(ctx, id, "wake")
+	}
+	if err != nil {
+		return err
+	}
+	f := followOptions{}
+	hasTTY := t.OnTerminal
+	ended := t.Terminal() // This means a terminal state, and has nothing to do with a TTY.
+	if hasTTY && !ended {
+		if !cmdenv.IsTerminal(a.In) {
+			return fmt.Errorf("task %d has a terminal, but standard input is not one: use gpupool logs -f %d to see its output", id, id)
+		}
+		f = followOptions{input: true, terminal: true, replayBytes: scrollback}
+	}
+	detached, err := a.follow(ctx, api, id, f)
+	if detached || errors.Is(err, context.Canceled) {
+		a.PrintErrf("\ndetached from task %d\n", id)
+		if detached {
+			return nil
+		}
+		return cmdenv.Exit(128 + int(syscall.SIGINT)) // A script must not take this for success.
+	}
+	if err == nil {
+		t, err = a.awaitEnd(ctx, api, t)
+	}
+	if cmdenv.APIError(err).Code == client.CodeUnauthorized {
+		a.PrintErrf("task %d was not cancelled; to reattach: gpupool attach %[1]d\n", id)
+	}
+	if err != nil {
+		return err
+	}
+	return a.exitWith(t, 0) // 0: no signal was forwarded
 }
 
 func (a *app) execCmd() *cobra.Command {
