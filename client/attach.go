@@ -31,6 +31,9 @@ type Attachment struct {
 	Again func()
 	// Lost, if set, is called when the output has a gap, as after the server's disk was full.
 	Lost func()
+	// Merged, if set, is called after an attempt's output if Out may have got standard error too, and LF for CRLF. That
+	// happens on Kubernetes once the server's connection to the pod has broken, as at a restart of the server.
+	Merged func()
 
 	Tail int // replay only this many lines of earlier output; 0 replays all
 	// Foreground delivers the output of every attempt. A task with GPUPOOL_OUTPUT=foreground in its Env waits for
@@ -179,6 +182,9 @@ func (a *attachment) serveConnection(ctx context.Context, onConnected func()) er
 		}
 		if n.Lost && a.Lost != nil {
 			a.Lost()
+		}
+		if n.Merged && a.Merged != nil {
+			a.Merged()
 		}
 		if n.InputCut && a.in.mayBeMissed(a.delivered) {
 			return ErrInputCut

@@ -8270,7 +8270,7 @@ paths:
         - tasks
   /v1/tasks/{id}/attach:
     get:
-      description: "Upgrades to a WebSocket. Each message is binary and starts with a channel byte, as in Kubernetes: 0 input, 1 standard output, 2 standard error, 3 a JSON control message from the server, 4 the terminal size in JSON ({\"cols\":80,\"rows\":24}), 255 followed by 0 the end of input. Empty text messages are keepalives. The control message {\"from\":{\"epoch\":1,\"at\":0}} gives the offset of the output that follows: count from there, and pass the offset when reconnecting. {\"in\":{\"at\":0}} gives the amount of input consumed: resume sending from there. {\"lost\":true} reports a gap in the output, and {\"input_cut\":true} that a broken connection to a pod has closed its input early. Viewers can only read."
+      description: "Upgrades to a WebSocket. Each message is binary and starts with a channel byte, as in Kubernetes: 0 input, 1 standard output, 2 standard error, 3 a JSON control message from the server, 4 the terminal size in JSON ({\"cols\":80,\"rows\":24}), 255 followed by 0 the end of input. Empty text messages are keepalives. The control message {\"from\":{\"epoch\":1,\"at\":0}} gives the offset of the output that follows: count from there, and pass the offset when reconnecting. {\"in\":{\"at\":0}} gives the amount of input consumed: resume sending from there. {\"lost\":true} reports a gap in the output, and {\"input_cut\":true} that a broken connection to a pod has closed its input early. {\"merged\":true} follows an attempt whose standard output came in part from the kubelet's log, with standard error mixed in and CRLF as LF. Viewers can only read."
       operationId: attach-task
       parameters:
         - description: ID of the task

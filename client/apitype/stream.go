@@ -25,6 +25,8 @@ type Note struct {
 	Exit *Exit  `json:"exit,omitempty"`  // the exit status of an exec command
 	Why  string `json:"error,omitempty"` // why that command could not start; Exit then has a shell's code for it
 	Lost bool   `json:"lost,omitempty"`  // output that was due could not be delivered
+	// Merged follows an attempt's output. Its standard output may have standard error mixed in, and LF for CRLF.
+	Merged bool `json:"merged,omitempty"`
 	// InputCut follows all output. A broken connection closed the program's input, which it took for the end of that.
 	InputCut bool `json:"input_cut,omitempty"`
 }

@@ -59,7 +59,11 @@ func (a *app) attach(ctx context.Context, api *client.Client, id uint64) error {
 		}
 		return cmdenv.Exit(128 + int(syscall.SIGINT)) // A script must not take this for success.
 	}
-	if err == nil {
+	merged := errors.Is(err, errMerged)
+	if merged {
+		a.PrintErrf("gpupool: %s\n", err)
+	}
+	if err == nil || merged {
 		t, err = a.awaitEnd(ctx, api, t)
 	}
 	if cmdenv.APIError(err).Code == client.CodeUnauthorized {
@@ -67,6 +71,9 @@ func (a *app) attach(ctx context.Context, api *client.Client, id uint64) error {
 	}
 	if err != nil {
 		return err
+	}
+	if merged && t.State == "succeeded" {
+		return corruptOutput(id)
 	}
 	return a.exitWith(t, 0) // 0: no signal was forwarded
 }

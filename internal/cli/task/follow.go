@@ -90,6 +90,8 @@ func (a *app) runAttached(ctx context.Context, api *client.Client, spec apitype.
 		return a.exitWith(t, syscall.Signal(r.forwarded.Load()))
 	case errors.Is(streamErr, client.ErrInputCut):
 		return fmt.Errorf("task %d exited with 0, but may have missed input: check its result, or run it again", t.ID)
+	case errors.Is(streamErr, errMerged):
+		return corruptOutput(t.ID)
 	}
 	return fmt.Errorf("task %d succeeded, but its output is incomplete here: see gpupool logs %[1]d", t.ID)
 }

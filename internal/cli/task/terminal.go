@@ -113,6 +113,17 @@ func sameFile(a, b io.Writer) bool {
 	return err1 == nil && err2 == nil && os.SameFile(i, j)
 }
 
+// stdoutMayBeData reports whether a program may read standard output, now or later, and expect nothing else in it. That is not
+// so for a terminal or /dev/null, or if standard error goes to the same place anyway.
+func (a *app) stdoutMayBeData() bool {
+	if f, ok := a.Out.(*os.File); ok {
+		if info, err := f.Stat(); err == nil && info.Mode()&os.ModeCharDevice != 0 {
+			return false
+		}
+	}
+	return !sameFile(a.Out, a.Err)
+}
+
 func sizeOf(f *os.File) apitype.Size {
 	cols, rows, err := term.GetSize(int(f.Fd()))
 	if err != nil || cols <= 0 || rows <= 0 {
@@ -222,8 +233,17 @@ func (w watchedWriter) Write(b []byte) (int, error) {
 	return n, err
 }
 
+// errMerged means that all output was delivered, but that standard output is no exact copy of the task's.
+var errMerged = errors.New("the connection to the task's pod broke, so standard output may have standard error mixed in, and LF for CRLF")
+
+// corruptOutput is the result of a task that succeeded, after errMerged.
+func corruptOutput(id uint64) error {
+	return fmt.Errorf("task %d exited with 0, but its standard output here may be corrupt: check it, or run it again. "+
+		"Where that output is only a log, 2>&1 avoids this error", id)
+}
+
 // follow connects the user to a task until it has ended, or the user detaches. It fails if any output was not
-// delivered.
+// delivered, or with errMerged.
 func (a *app) follow(ctx context.Context, api *client.Client, id uint64, f followOptions) (detached bool, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -246,6 +266,8 @@ func (a *app) follow(ctx context.Context, api *client.Client, id uint64, f follo
 	if f.logs != nil {
 		attachment.Member, attachment.Tail = f.logs.Member, f.logs.Tail
 		attachment.Err = attachment.Out
+	} else if a.stdoutMayBeData() {
+		attachment.Merged = func() { outputErr = cmp.Or(outputErr, errMerged) }
 	}
 
 	// Connect the user's input and terminal.

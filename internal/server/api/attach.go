@@ -47,6 +47,7 @@ func (s *streamAPI) routes() {
 		description: streamDoc + " The control message {\"from\":{\"epoch\":1,\"at\":0}} gives the offset of the output that follows: count from there, and " +
 			"pass the offset when reconnecting. {\"in\":{\"at\":0}} gives the amount of input consumed: resume sending from there. " +
 			"{\"lost\":true} reports a gap in the output, and {\"input_cut\":true} that a broken connection to a pod has closed its input early. " +
+			"{\"merged\":true} follows an attempt whose standard output came in part from the kubelet's log, with standard error mixed in and CRLF as LF. " +
 			"Viewers can only read.",
 	}, s.attachTask)
 	register(g, op{
@@ -213,7 +214,7 @@ func (a *attachment) sendLog(ctx context.Context, l runner.Log) error {
 		go a.connectInput(ctx, a.member())
 	}
 	next := int64(-1) // the expected offset of the next chunk; -1 before the first
-	return eachChunk(l, apitype.StreamLimit, func(b []byte, at int64, stderr bool) error {
+	err := eachChunk(l, apitype.StreamLimit, func(b []byte, at int64, stderr bool) error {
 		if at != next {
 			if err := a.sendOffset(next, at); err != nil {
 				return err
@@ -225,6 +226,10 @@ func (a *attachment) sendLog(ctx context.Context, l runner.Log) error {
 		}
 		return a.conn.send(apitype.StreamOut, b)
 	})
+	if m, ok := l.(runner.MergeReporter); err == nil && ok && m.Merged() {
+		return a.conn.sendControl(apitype.Note{Merged: true})
+	}
+	return err
 }
 
 // sendOffset tells the client that the output continues at offset at. expected is where the previous chunk ended, or

@@ -238,6 +238,27 @@ func TestInputReplayedAfterRestart(t *testing.T) {
 	}
 }
 
+// A client learns whether standard error was mixed into the standard output that it got.
+func TestMergedOutput(t *testing.T) {
+	w := start(t, options{})
+	for _, want := range []bool{false, true} {
+		x := w.running(w.alice, apitype.TaskSpec{Split: true})
+		id, ended := runner.ID{Task: x.ID, Epoch: x.Epoch}, make(chan error, 1)
+		var out syncBuffer
+		got := false
+		go func() {
+			ended <- w.alice.Attach(t.Context(), x.ID, client.Attachment{Streams: client.Streams{Out: &out}, Merged: func() { got = true }})
+		}()
+		w.runs.print(id, "a\n")
+		w.poll("the client has the output", func() bool { return strings.HasSuffix(out.String(), "a\n") })
+		w.runs.change(id, func(m *member) { m.merged = want })
+		w.finish(x, 0, 0)
+		if err := <-ended; err != nil || got != want {
+			t.Errorf("Attach returned %v and reported merged output: %t, want %t", err, got, want)
+		}
+	}
+}
+
 // A client learns that a program has taken a broken connection for the end of its input, unless it can have missed none.
 func TestInputCut(t *testing.T) {
 	w := start(t, options{})

@@ -341,6 +341,8 @@ type member struct {
 	eof  bool   // the input was closed
 	cut  bool   // by a broken connection
 	exit *runner.Exit
+
+	merged bool // out has standard error mixed in
 }
 
 func newMembers() *members {
@@ -488,6 +490,13 @@ func (l *logReader) Read(b []byte) (int, error) {
 func (l *logReader) Close() error { return nil }
 
 func (l *logReader) LastReadPosition() (int64, bool) { return int64(l.last), false }
+
+func (l *logReader) Merged() (merged bool) {
+	l.r.mu.Lock()
+	defer l.r.mu.Unlock()
+	m := l.r.byID[l.id]
+	return m != nil && m.merged
+}
 
 func (r *members) Status(id runner.ID) (runner.Status, error) {
 	return runner.Status{ID: id, State: runner.Running}, nil

@@ -259,6 +259,13 @@ type GapCounter interface {
 	Missing() int64
 }
 
+// MergeReporter is implemented by a Log whose two streams may have been merged on their way to it.
+type MergeReporter interface {
+	// Merged reports whether some of its standard output so far is no exact copy: standard error may be mixed in, and CRLF
+	// may have become LF.
+	Merged() bool
+}
+
 // TaskAccess is implemented by runners that support attach, exec and port forwarding. Its methods return
 // ErrNotRunning for a member that has not started or has exited.
 type TaskAccess interface {

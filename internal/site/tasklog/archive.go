@@ -39,6 +39,7 @@ const (
 	fileComplete    = "complete"
 	fileTenant      = "tenant"
 	fileInputCut    = "input-cut"
+	fileMerged      = "merged"
 )
 
 // OpenArchive opens the archive in a directory, which is created with the first recording. disk describes its volume.
@@ -128,6 +129,11 @@ func (r *Recording) MarkGap() {
 	defer r.mu.Unlock()
 	r.offset++
 	r.rotate()
+}
+
+// MarkMerged records that standard output continues from a source that also has standard error. See runner.MergeReporter.
+func (r *Recording) MarkMerged() {
+	_ = os.WriteFile(filepath.Join(r.dir, fileMerged), nil, 0o600) // A disk without room for it also leaves a gap in the output.
 }
 
 // MarkInputCut records that a broken connection has closed the member's standard input.

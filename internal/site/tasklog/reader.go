@@ -8,6 +8,7 @@ import (
 	"io"
 	"io/fs"
 	"os"
+	"path/filepath"
 	"slices"
 	"sort"
 	"sync"
@@ -80,6 +81,9 @@ func (r *reader) Missing() (bytes int64) {
 	}
 	return bytes
 }
+
+// Merged implements runner.MergeReporter.
+func (r *reader) Merged() bool { return exists(filepath.Join(r.dir, fileMerged)) }
 
 // Close implements io.Closer. It interrupts a Read that waits.
 func (r *reader) Close() error {

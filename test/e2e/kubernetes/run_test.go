@@ -46,6 +46,7 @@ func TestKubernetesRunOnNodes(t *testing.T) {
 		{"stalled reader", (*labCluster).cancelsDespiteStalledReader},
 		{"slow reader of exec", (*labCluster).drainsAfterExit},
 		{"server restart", (*labCluster).survivesRestart},
+		{"streams across a restart", (*labCluster).reportsMergedStreams},
 		{"input across a restart", (*labCluster).reportsCutInput},
 		{"unread input", (*labCluster).ignoresUnreadInput},
 		{"gang", (*labCluster).runsGang},
@@ -340,11 +341,54 @@ func (c *labCluster) survivesRestart() {
 	for _, pod := range pods {
 		c.touch(pod, "up")
 	}
-	if got := whole.wait(); got.Code != 0 || got.Stdout != "tick\ntick\nhalf a line\ntick\ntick\n" || strings.Contains(got.Stderr, "missing") {
+	if got := whole.wait(); !isCorrupt(got) || got.Stdout != "tick\ntick\nhalf a line\ntick\ntick\n" || strings.Contains(got.Stderr, "missing") {
 		c.T.Errorf("without a rotation, nothing may be lost or repeated: %s", got)
 	}
 	if got := gap.wait(); got.Code != 1 || !strings.HasSuffix(got.Stdout, "end\n") || !strings.Contains(got.Stderr, "output may be missing") {
 		c.T.Errorf("a gap must be reported: %s", got)
+	}
+}
+
+// isCorrupt reports whether a run has failed only because its standard output came from the kubelet's log.
+func isCorrupt(r harness.Result) bool {
+	return r.Code == 1 && strings.Contains(r.Stderr, "may be corrupt")
+}
+
+// reportsMergedStreams: after a restart, the output comes from the kubelet's log, which has only one stream.
+func (c *labCluster) reportsMergedStreams() {
+	first := "echo 1; " + awaitFile("up")
+	both := first + `echo warning >&2; printf '2\r\n'`
+	runs := map[string]*background{
+		"data":  c.begin(inBusybox(both, "--name", "data")...),
+		"quiet": c.begin(inBusybox(first, "--name", "quiet")...),
+		"fails": c.begin(inBusybox(both+"; exit 3", "--name", "fails")...),
+	}
+	log := &background{cmd: c.typedBy(1, inBusybox(both, "--name", "log")...)}
+	log.cmd.Stdin = strings.NewReader("delivered\n")
+	log.cmd.Stdout, log.cmd.Stderr = &log.stdout, &log.stdout // one pipe, as with 2>&1
+	harness.Must(c.T, log.cmd.Start())
+	runs["log"] = log
+	var pods []string
+	for name, b := range runs {
+		c.until(name+" has written", func() bool { return strings.HasSuffix(b.stdout.String(), "1\n") })
+		pods = append(pods, c.podNamed(name))
+	}
+	c.killServer()
+	c.startServer()
+	for _, pod := range pods {
+		c.touch(pod, "up")
+	}
+	if got := runs["data"].wait(); !isCorrupt(got) || !strings.Contains(got.Stdout, "warning\n") {
+		c.T.Errorf("standard error in standard output must fail the run: %s", got)
+	}
+	if got := runs["quiet"].wait(); got.Code != 0 || got.Stdout != "1\n" {
+		c.T.Errorf("a task that wrote nothing more: %s", got)
+	}
+	if got := runs["fails"].wait(); got.Code != 3 {
+		c.T.Errorf("a task that failed: %s", got)
+	}
+	if got := log.wait(); got.Code != 0 || !strings.Contains(got.Stdout, "warning\n") {
+		c.T.Errorf("with 2>&1: %s", got)
 	}
 }
 
@@ -389,7 +433,7 @@ func (c *labCluster) reportsCutInput() {
 	}
 	for name, x := range cases {
 		got := runs[name].wait()
-		if (got.Code != 0) != x.isCut || strings.Contains(got.Stderr, "only part of its input") != x.isCut {
+		if (got.Code != 0 && !isCorrupt(got)) != x.isCut || strings.Contains(got.Stderr, "only part of its input") != x.isCut {
 			c.T.Errorf("%s: %s", name, got)
 		}
 		if name == "delivered" && got.Stdout != "1\non\n999\n" {

@@ -14,6 +14,7 @@ import (
 	"github.com/gpupool/gpupool/internal/site/kubernetes/wrapper"
 
 	"github.com/gpupool/gpupool/internal/site/kubernetes/kubeapi"
+	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
 	"github.com/gpupool/gpupool/internal/site/runner"
 	corev1 "k8s.io/api/core/v1"
 )
@@ -25,7 +26,7 @@ import (
 // Notes for the user about output that the kubelet's log cannot restore.
 const (
 	interrupted  = "the connection to the pod was interrupted"
-	noteDegraded = interrupted + ". No output is lost, but from here on output comes in whole lines, with stderr on stdout and CRLF as LF, and input is closed"
+	noteDegraded = interrupted + ". From here on, output comes in whole lines, with stderr on stdout and CRLF as LF, and input is closed"
 	noteGap      = interrupted + " and its log was rotated: output may be missing or repeated here"
 	noteNoLog    = interrupted + " and its log cannot be read: the rest of the output may be missing"
 )
@@ -180,6 +181,8 @@ func (r *recorder) copyLog(ctx context.Context, endedCleanly bool) {
 		streamEndedAt: time.Now(),
 		// Only a recording that began on an attach stream loses quality by switching to the log.
 		needsDegradedNote: wrapper.IsWrapped(r.pod.Load()) && (r.resumedAfterRestart || r.beganBeforeContainer),
+		// A terminal and a pod without the wrapper never have two streams.
+		needsMergedMark: wrapper.IsWrapped(r.pod.Load()) && !podinfo.TaskContainer(r.pod.Load()).TTY,
 	}
 	for failures := 0; ; {
 		ended := r.containerEnded.fired()
@@ -219,6 +222,7 @@ type logCopy struct {
 	endedCleanly      bool      // the last stream seemed to end with the container
 	streamEndedAt     time.Time // of the last attach or log stream
 	needsDegradedNote bool      // the user has not been told yet that the output comes from the log
+	needsMergedMark   bool      // the recording does not say so yet, to clients that expect two streams
 }
 
 // copyOnce finds where the recording ends in the log, and copies from there. It reads the log twice: first to compare
@@ -314,6 +318,10 @@ func (c *logCopy) copyLines(in *bufio.Reader, expected *lineHashes, skip int, re
 func (c *logCopy) write(out io.Writer, line []byte) {
 	if len(line) == 0 {
 		return
+	}
+	if c.needsMergedMark {
+		c.needsMergedMark = false
+		c.out.MarkMerged()
 	}
 	if c.needsDegradedNote {
 		c.needsDegradedNote = false

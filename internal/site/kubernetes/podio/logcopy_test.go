@@ -16,6 +16,7 @@ import (
 	"github.com/gpupool/gpupool/internal/site/kubernetes/kubetest"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
 	"github.com/gpupool/gpupool/internal/site/runner"
+	"github.com/gpupool/gpupool/internal/site/unittest"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 )
 
@@ -68,7 +69,39 @@ func TestRecordingResumes(t *testing.T) {
 			if note := strings.TrimPrefix(stderr, c.stderr); stdout != c.want || !strings.Contains(note, c.note) || (note == "") != (c.note == "") {
 				t.Errorf("got %q with the note %q; want %q with %q", stdout, note, c.want, c.note)
 			}
+			unittest.Equal(t, "merged", isMerged(t, rs, id), stdout != c.stdout)
 		})
+	}
+}
+
+func isMerged(t *testing.T, rs *Recorders, id runner.ID) bool {
+	t.Helper()
+	l, err := rs.Logs(t.Context(), id, "", runner.LogOptions{})
+	kubetest.Must(t, err)
+	defer l.Close()
+	m, ok := l.(runner.MergeReporter)
+	return ok && m.Merged()
+}
+
+// TestMergedWithoutEarlierRecording: all output comes from the kubelet's log.
+func TestMergedWithoutEarlierRecording(t *testing.T) {
+	for name, c := range map[string]struct {
+		wrapped string
+		tty     bool
+		want    bool
+	}{
+		"after a failover":         {"0", false, true},
+		"a terminal":               {"0", true, false},
+		"an image without a shell": {"", false, false},
+	} {
+		rs := startRecorders(t, kubetest.NewClient(t, func(w http.ResponseWriter, _ *http.Request) {
+			fmt.Fprint(w, wrapper.LineAttached+"\n"+wrapper.LineStarting+"\na\n")
+		}))
+		id, pod := runner.ID{Task: 1, Epoch: 1}, podOfTask(corev1.PodSucceeded, map[string]string{wrapper.Annotation: c.wrapped})
+		pod.Spec.Containers[0].TTY = c.tty
+		rs.Observe(id, pod, false)
+		unittest.Equal(t, name, readLog(t, rs, "", runner.LogOptions{}), "a\n")
+		unittest.Equal(t, name, isMerged(t, rs, id), c.want)
 	}
 }
 
