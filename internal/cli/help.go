@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -65,7 +64,21 @@ func listCommands(w io.Writer, commands ...*cobra.Command) {
 // flagUsages formats flags for the help. It shows pflag's type "stringArray" as "string", padded to keep the
 // columns.
 func flagUsages(f *pflag.FlagSet) string {
-	return strings.ReplaceAll(f.FlagUsagesWrapped(helpWidth), " stringArray", " string     ")
+	return strings.ReplaceAll(withPlainSwitches(f).FlagUsagesWrapped(helpWidth), " stringArray", " string     ")
+}
+
+// withPlainSwitches copies flags so that pflag prints a boolean one without "[=true|false]", which it adds to any value that
+// has the method IsBoolFlag.
+func withPlainSwitches(f *pflag.FlagSet) *pflag.FlagSet {
+	plain := &pflag.FlagSet{SortFlags: f.SortFlags}
+	f.VisitAll(func(original *pflag.Flag) {
+		flag := *original
+		if flag.Value.Type() == "bool" {
+			flag.Value = struct{ pflag.Value }{flag.Value}
+		}
+		plain.AddFlag(&flag)
+	})
+	return plain
 }
 
 // flagGroup is a section of a command's help.
@@ -179,7 +192,7 @@ func flagError(c *cobra.Command, err error) error {
 	if bad, ok := errors.AsType[*pflag.InvalidValueError](err); ok {
 		const whole = "a whole number, in digits only"
 		expected := map[string]string{"int": whole, "int64": whole, "uint": whole, "uint64": whole, "float64": "a number", "bool": "true or false"}
-		if kind := expected[bad.GetFlag().Value.Type()]; kind != "" && errors.Is(err, strconv.ErrSyntax) {
+		if kind := expected[bad.GetFlag().Value.Type()]; kind != "" {
 			return cmdenv.Usagef("--%s: expected %s, got %q: see %s --help", bad.GetFlag().Name, kind, bad.GetValue(), c.CommandPath())
 		}
 	}

@@ -136,4 +136,6 @@ func TestRunHelp(t *testing.T) {
 	}
 }
 
-func flagUsagesUnwrapped(g flagGroup) string { return strings.TrimSpace(g.flags.FlagUsages()) }
+func flagUsagesUnwrapped(g flagGroup) string {
+	return strings.TrimSpace(withPlainSwitches(g.flags).FlagUsages())
+}
