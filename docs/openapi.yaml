@@ -6367,6 +6367,8 @@ paths:
             text/event-stream:
               schema:
                 type: string
+              x-data-schema:
+                $ref: "#/components/schemas/Event"
           description: OK
         default:
           content:

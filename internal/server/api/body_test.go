@@ -33,9 +33,10 @@ func TestRefusalsOfLargeBodiesAreShort(t *testing.T) {
 	}{
 		"a long list":           {"POST /v1/tasks", `{"command":` + numbers(500_000) + `}`, 422, "body.command expected array length <= 4096"},
 		"a list within a field": {"POST /v1/models/m/update", `{"spec":{"env":` + numbers(500_000) + `}}`, 422, "body.spec.env expected array length <= 4096"},
-		"wrong items":           {"POST /v1/tasks", `{"command":` + numbers(4000) + `}`, 422, "and 3998 more"},
+		"wrong items":           {"POST /v1/tasks", `{"command":` + numbers(4000) + `}`, 422, "and at least 97 more"},
+		"a few wrong items":     {"POST /v1/tasks", `{"command":` + numbers(49) + `}`, 422, "; and 47 more"},
 		"many keys":             {"POST /v1/tasks", manyKeys(80_000), 413, "limit of 25000 JSON values"},
-		"fewer keys":            {"POST /v1/tasks", manyKeys(20_000), 422, "and 19997 more"},
+		"fewer keys":            {"POST /v1/tasks", manyKeys(20_000), 422, "and at least 97 more"},
 		"a long key":            {"POST /v1/tasks", `{"command":["x"],"` + long + `":1}`, 422, "unexpected property"},
 		"a quoted value":        {"POST /v1/tasks", `{"command":["x"],"secrets":["` + long + `"]}`, 409, "xxx…xxx"},
 		"another route":         {"POST /v1/leases/renew", `{"leases":[` + strings.Repeat("{},", 300_000) + `{}]}`, 422, "length <= 1000"},

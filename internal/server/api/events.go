@@ -37,7 +37,11 @@ func (s *eventAPI) routes() {
 		description: "Server-sent events: id is the sequence number, event is the kind, and data is an Event. " +
 			"The kind gap means that some requested events are no longer retained.",
 	}, s.events)
-	s.api.OpenAPI().Components.Schemas.Schema(reflect.TypeFor[apitype.Event](), true, "Event") // documents the data of the stream
+
+	// huma publishes only the schemas that something refers to.
+	document := s.api.OpenAPI()
+	data := document.Components.Schemas.Schema(reflect.TypeFor[apitype.Event](), true, "Event")
+	document.Paths["/v1/events"].Get.Responses["200"].Content["text/event-stream"].Extensions = map[string]any{"x-data-schema": data}
 }
 
 type eventQuery struct {

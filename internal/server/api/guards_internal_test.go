@@ -54,7 +54,7 @@ func TestGapNotice(t *testing.T) {
 func TestReadJSON(t *testing.T) {
 	for body, want := range map[string]string{
 		`{"N":[3.0,3e2]}`: "[3 300]",
-		`{"N":[3.5]}`:     "N: expected a whole number in range, got number 3.5",
+		`{"N":[3.5]}`:     "N.0: expected a whole number in range, got number 3.5",
 		`{"N":"x"}`:       "N: expected a list, got string",
 	} {
 		var v struct{ N []int }

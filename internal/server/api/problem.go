@@ -146,8 +146,12 @@ func humaProblem(_ huma.Context, _ string, v any) (any, error) {
 	if len(details) > 0 {
 		p.Detail = "invalid request: " + strings.Join(details[:min(len(details), 3)], "; ")
 	}
-	if len(details) > 3 {
-		p.Detail += "; and " + strconv.Itoa(len(m.Errors)-3) + " more"
+	const mostCollected = 100 // huma's maxValidateErrors
+	switch more := strconv.Itoa(len(m.Errors) - 3); {
+	case len(m.Errors) >= mostCollected:
+		p.Detail += "; and at least " + more + " more"
+	case len(details) > 3:
+		p.Detail += "; and " + more + " more"
 	}
 	return p, nil
 }
