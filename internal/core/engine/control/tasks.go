@@ -88,9 +88,9 @@ func (tc *Tasks) Requeue(t *state.Task, ev Requeue) error {
 	return nil
 }
 
-// Checkpoint records that a running task has saved its work.
+// Checkpoint records that a running task has saved its work. Its program can be quicker than the report of its start.
 func (tc *Tasks) Checkpoint(t *state.Task, _ Checkpoint) error {
-	if !t.IsRunning() {
+	if !t.IsRunning() && t.State != work.Starting {
 		return work.Conflictf("task %d is %s: only a running task can report a checkpoint", t.ID, t.State)
 	}
 	tc.Emit(state.Checkpointed{Task: t.ID})
