@@ -8,13 +8,13 @@ ignore ./bin
 require (
 	charm.land/bubbles/v2 v2.2.3
 	charm.land/bubbletea/v2 v2.4.2
+	charm.land/cvt v1.0.0
 	charm.land/lipgloss/v2 v2.1.2
 	github.com/NVIDIA/go-nvml v0.13.5-1
 	github.com/agnivade/levenshtein v1.2.2
 	github.com/billziss-gh/golib v0.2.0
 	github.com/cenkalti/backoff/v5 v5.0.3
 	github.com/charmbracelet/x/ansi v0.12.4
-	github.com/charmbracelet/x/vt v0.1.2
 	github.com/chromedp/cdproto v0.162.8
 	github.com/chromedp/chromedp v0.25.0
 	github.com/cockroachdb/datadriven v1.0.3

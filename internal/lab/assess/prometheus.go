@@ -192,9 +192,10 @@ func (p *prometheus) withWarnings(err error) error {
 }
 
 func (p *prometheus) request(ctx context.Context, path string, q url.Values, maxBytes int64, into any) error {
-	req, err := http.NewRequestWithContext(ctx, http.MethodPost, p.base.JoinPath(path).String(), strings.NewReader(q.Encode()))
+	address := p.base.JoinPath(path).String() //nolint:gosec // Each caller's path is a constant.
+	req, err := http.NewRequestWithContext(ctx, http.MethodPost, address, strings.NewReader(q.Encode()))
 	if strings.HasSuffix(path, "/values") { // This endpoint does not accept POST.
-		req, err = http.NewRequestWithContext(ctx, http.MethodGet, p.base.JoinPath(path).String()+"?"+q.Encode(), http.NoBody)
+		req, err = http.NewRequestWithContext(ctx, http.MethodGet, address+"?"+q.Encode(), http.NoBody)
 	}
 	if err != nil {
 		return backoff.Permanent(err)

@@ -11,6 +11,8 @@ import (
 )
 
 // Both of vLLM's token histograms count a request when it ends (PrometheusStatLogger.record in v1/metrics/loggers.py).
+//
+//nolint:gosec // These are names of metrics, not credentials.
 const (
 	vllmRequestCount = "vllm:request_prompt_tokens_count"
 	vllmPromptTokens = "vllm:request_prompt_tokens_sum"

@@ -31,7 +31,7 @@ func TestEngineInContainer(t *testing.T) {
 		"docker run my/vllm /start.sh":                                                                    "command ",
 		"docker run image pip install vllm ray":                                                           "command ",
 		"docker run --name vllm whisper --model small":                                                    "command ",
-		"docker compose up vllm": "command ",
+		"docker compose up vllm":                                                                          "command ",
 	} {
 		command := shellWords(t, line)
 		k, _ := Find(Detect(command))

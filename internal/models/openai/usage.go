@@ -238,9 +238,8 @@ func (u *Usage) countObject(body []byte, index int) bool {
 
 // countTail counts the last usage field in the end of a response that is too long to keep, or is NDJSON.
 func (u *Usage) countTail(tail []byte) {
-	const field = `"usage":`
 	var c tokenCounts
-	if i := bytes.LastIndex(tail, []byte(field)); i >= 0 && json.NewDecoder(bytes.NewReader(tail[i+len(field):])).Decode(&c.Usage) == nil {
+	if _, value, ok := bytes.CutLast(tail, []byte(`"usage":`)); ok && json.NewDecoder(bytes.NewReader(value)).Decode(&c.Usage) == nil {
 		u.count(c)
 	}
 }

@@ -10,8 +10,8 @@ import (
 	"testing"
 	"time"
 
+	"charm.land/cvt"
 	"github.com/charmbracelet/x/ansi"
-	"github.com/charmbracelet/x/vt"
 	"github.com/creack/pty"
 
 	"github.com/gpupool/gpupool/client/apitype"
@@ -23,7 +23,7 @@ import (
 type terminal struct {
 	t      *testing.T
 	pty    *os.File
-	screen *vt.SafeEmulator
+	screen *cvt.SafeEmulator
 	done   chan error
 }
 
@@ -33,7 +33,7 @@ func inTerminal(t *testing.T, cmd *exec.Cmd) *terminal {
 	if err != nil {
 		t.Fatal(err)
 	}
-	x := &terminal{t: t, pty: f, screen: vt.NewSafeEmulator(80, 24), done: make(chan error, 1)}
+	x := &terminal{t: t, pty: f, screen: cvt.NewSafeEmulator(80, 24), done: make(chan error, 1)}
 	go io.Copy(f, x.screen) //nolint:errcheck // Replies to terminal queries. It is not stopped, because closing the screen would race with it.
 	go func() {
 		io.Copy(x.screen, f) //nolint:errcheck // the end of a terminal is an error

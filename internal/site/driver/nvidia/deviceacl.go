@@ -107,7 +107,7 @@ func Unlock(root string) error {
 	}
 	files, err := deviceFiles(root)
 	for _, f := range files {
-		err = errors.Join(err, setACL(f, nil), os.Chown(f, 0, 0), os.Chmod(f, openMode))
+		err = errors.Join(err, setACL(f, nil), os.Chown(f, 0, 0), os.Chmod(f, openMode)) //nolint:gosec // the driver's own mode
 	}
 	if err == nil {
 		err = os.Remove(name)
@@ -156,7 +156,7 @@ func restrictDevice(name string, gid int, uids []uint32) error {
 		return err
 	}
 	if len(list) == 0 {
-		return errors.Join(setACL(name, nil), os.Chmod(name, lockedMode))
+		return errors.Join(setACL(name, nil), os.Chmod(name, lockedMode)) //nolint:gosec // for root and the device's group
 	}
 	return setACL(name, list)
 }

@@ -173,7 +173,7 @@ func (m *mpsManager) command(shm string) (*exec.Cmd, string, error) {
 			return nil, "", err
 		}
 		shm = filepath.Join(parent, "shm")
-		if err := errors.Join(os.Mkdir(shm, 0o700), os.Chmod(shm, os.ModeSticky|0o777)); err != nil {
+		if err := errors.Join(os.Mkdir(shm, 0o700), os.Chmod(shm, os.ModeSticky|0o777)); err != nil { //nolint:gosec // as /dev/shm
 			return nil, "", err
 		}
 	}

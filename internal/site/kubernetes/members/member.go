@@ -90,7 +90,6 @@ func exitOf(p *corev1.Pod, adopted bool) *runner.Exit {
 			exit.LostReason = strings.TrimSpace("the cluster terminated its pod: " + p.Status.Reason + " " + p.Status.Message)
 		}
 		return &exit
-	case corev1.PodPending, corev1.PodRunning, corev1.PodUnknown:
 	}
 	return nil
 }
