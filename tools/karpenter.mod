@@ -1,6 +1,6 @@
 module github.com/gpupool/gpupool/tools
 
-go 1.26.0
+go 1.27.0
 
 require (
 	github.com/awslabs/operatorpkg v0.0.0-20250909182303-e8e550b6f339 // indirect

@@ -1,6 +1,6 @@
 module github.com/gpupool/gpupool/tools/operators
 
-go 1.26.0
+go 1.27.0
 
 require (
 	github.com/kubeflow/trainer/v2 v2.0.0
