@@ -190,6 +190,11 @@ type tracer struct {
 // callKey is the variable that holds the source text of the current command's program. Each subshell has its own.
 const callKey = "GPUPOOL_CALL"
 
+// tracedPort is PORT in a dry run. It is a number, because scripts compute other ports from it.
+const tracedPort = "59731"
+
+var tracedPortInWord = lazyregexp.New(`\b` + tracedPort + `\b`)
+
 func (t *tracer) run(ctx context.Context, dir string, env []string) {
 	defer func() { _ = recover() }() // The interpreter panics on some constructs that it lacks.
 	syntax.Walk(t.file, func(n syntax.Node) bool {
@@ -204,7 +209,7 @@ func (t *tracer) run(ctx context.Context, dir string, env []string) {
 			Name: &syntax.Lit{Value: callKey}, Value: &syntax.Word{Parts: []syntax.WordPart{&syntax.SglQuoted{Value: word}}},
 		})
 	}
-	r, err := interp.New(interp.Dir(dir), interp.Env(expand.ListEnviron(append(env, "PORT=$PORT")...)),
+	r, err := interp.New(interp.Dir(dir), interp.Env(expand.ListEnviron(append(env, "PORT="+tracedPort)...)),
 		interp.Params(append([]string{"--"}, t.args[min(1, len(t.args)):]...)...),
 		interp.CallHandler(func(_ context.Context, args []string) ([]string, error) {
 			if slices.Contains([]string{"trap", "ulimit", "umask", "kill", "wait", "disown", "hash"}, args[0]) { // It lacks these, or parts of them.
@@ -237,10 +242,14 @@ func (t *tracer) run(ctx context.Context, dir string, env []string) {
 func (t *tracer) record(shell interp.HandlerContext, args []string) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	args = slices.Clone(args)
+	for i, word := range args {
+		args[i] = tracedPortInWord().ReplaceAllLiteralString(word, "$PORT")
+	}
 	command := []string{"env"}
 	for name, v := range shell.Env.Each {
 		if v.Exported && (name == "HF_HOME" || name == "HF_HUB_CACHE" || strings.HasPrefix(name, "LLAMA_ARG_")) {
-			command = append(command, name+"="+shell.Env.Get(name).String())
+			command = append(command, name+"="+tracedPortInWord().ReplaceAllLiteralString(shell.Env.Get(name).String(), "$PORT"))
 		}
 	}
 	slices.Sort(command[1:])

@@ -42,6 +42,21 @@ func TestDryRunAgreesWithTheShell(t *testing.T) {
 	}
 }
 
+func TestScriptMayComputeWithItsPort(t *testing.T) {
+	const serve = "vllm serve a/159731 --port $PORT"
+	for _, text := range []string{
+		serve + " --data-parallel-rpc-port $((PORT+1))",
+		"VLLM_PORT=$(($PORT+1)) " + serve,
+		"P=$PORT; export MP=$((P+1)); " + serve,
+		"main() {\nlocal rpc=$((PORT+1))\n" + serve + "\n}; main",
+		"if true; then\nMP=$((PORT+1))\n" + serve + "\nfi",
+	} {
+		marked, advice, _ := trace(t, text)
+		_, traced := engine.ScriptCall(marked)
+		unittest.Contains(t, text+advice, strings.Join(traced, " "), serve)
+	}
+}
+
 func TestDryRunChangesAndRevealsNothing(t *testing.T) {
 	marked, _, dir := trace(t, "rm serve.sh; touch a; echo >b; docker run -e HF_TOKEN=secret vllm --model m --api-key secret")
 	files, _ := os.ReadDir(dir)
