@@ -174,7 +174,7 @@ func (s *modelServer) newKey() openAIClient {
 const whole, batched = 0, -1
 
 // send sends a request to both sides, without retries.
-func (d *duel) send(key openAIClient, model string, tokens int) {
+func (d *duel) send(key openAIClient, model string, tokens int) outcome {
 	theirs, nginx := make(chan error), openAIClient{d.opponent + "/" + model, "key"}
 	o := outcome{model: model, began: time.Now()}
 	began, theirWait := o.began, time.Duration(0)
@@ -197,25 +197,27 @@ func (d *duel) send(key openAIClient, model string, tokens int) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.outcomes = append(d.outcomes, o)
+	return o
 }
 
 // sendLong sends a long answer, and notes its end if its model had never slept and woken, and so could not be paused.
 func (d *duel) sendLong(key openAIClient, model string, tokens int) {
 	var neverWoke atomic.Bool
 	defer time.AfterFunc(maxAddedWait/2, func() { neverWoke.Store(len(d.events("wake", model)) == 0) }).Stop()
-	d.send(key, model, tokens)
-	if neverWoke.Load() {
-		d.uncheckedUntil = time.Now()
+	if o := d.send(key, model, tokens); neverWoke.Load() {
+		d.uncheckedUntil = o.ended
 	}
 }
 
-// judgedWait is a request's added wait, but at most the part after uncheckedUntil.
+// judgedWait is a request's added wait. Of one that lasted until uncheckedUntil, only the rest counts.
 func (d *duel) judgedWait(o outcome) time.Duration {
-	if o.addedWait <= maxAddedWait || d.uncheckedUntil.IsZero() {
+	rest := o.began.Add(o.tokens.First).Sub(d.uncheckedUntil)
+	spansIt := rest > -time.Second && rest < o.addedWait // Two clients can see those moments in either order.
+	if o.addedWait <= maxAddedWait || !spansIt {
 		return o.addedWait
 	}
 	d.counts["exempt: wait for an unchecked model"]++
-	return min(o.addedWait, o.began.Add(o.tokens.First).Sub(d.uncheckedUntil))
+	return rest
 }
 
 // play runs chat clients and batches through the events, and returns the violations.
