@@ -15,13 +15,13 @@ import (
 	"github.com/gpupool/gpupool/test/harness"
 )
 
-// useVirtualenv installs packages into a new virtualenv, and puts that first in PATH.
-func (w *rayEnv) useVirtualenv(packages ...string) {
+// useVirtualenv installs packages into a new virtualenv of a Python, and puts that first in PATH.
+func (w *rayEnv) useVirtualenv(python string, packages ...string) {
 	t := w.T
 	t.Helper()
-	hosttest.RequirePrograms(t, "python3")
+	hosttest.RequirePrograms(t, python)
 	dir := t.TempDir()
-	if out, err := exec.CommandContext(t.Context(), "python3", "-m", "venv", dir).CombinedOutput(); err != nil {
+	if out, err := exec.CommandContext(t.Context(), python, "-m", "venv", dir).CombinedOutput(); err != nil {
 		t.Fatalf("%v\n%s", err, out)
 	}
 	install := append([]string{"install", "-q", "--disable-pip-version-check", "--retries", "1"}, packages...)
@@ -36,7 +36,7 @@ func (w *rayEnv) useVirtualenv(packages ...string) {
 func TestRayOldest(t *testing.T) {
 	hosttest.RequireMakeTarget(t, "test-ray")
 	w := newRay(t, &harness.Server{GPUs: "2xH100-80GB"}, 10*time.Minute)
-	w.useVirtualenv("ray==2.10.0", "setuptools<80")
+	w.useVirtualenv("/usr/bin/python3.11", "ray==2.10.0", "setuptools<80") // the last Python for which it was built
 	ended, output := w.run(strings.Replace(blockingScript, "TASKS", "2", 1), "--grace=5s")
 	w.awaitLines("default-began", 2)
 	if _, err := w.api.Act(w.ctx, w.worker("ray").ID, "preempt"); err != nil {
@@ -55,7 +55,7 @@ func TestRayServes(t *testing.T) {
 	hosttest.RequireMakeTarget(t, "test-ray")
 	engine, file := hosttest.LanguageModel(t)
 	w := newRay(t, &harness.Server{GPUs: "1xH100-80GB"}, 10*time.Minute)
-	w.useVirtualenv("ray[serve]==2.61.0")
+	w.useVirtualenv("python3", "ray[serve]==2.61.0")
 	app, err := os.ReadFile("../../../testdata/ray/serve.py")
 	if err != nil {
 		t.Fatal(err)
@@ -102,7 +102,7 @@ func TestRayServes(t *testing.T) {
 func TestRayLibraries(t *testing.T) {
 	hosttest.RequireMakeTarget(t, "test-ray")
 	w := newRay(t, &harness.Server{GPUs: "2xH100-80GB"}, 20*time.Minute)
-	w.useVirtualenv("ray[data,train,tune]==2.61.0")
+	w.useVirtualenv("python3", "ray[data,train,tune]==2.61.0")
 	for _, x := range []struct{ name, script, want string }{
 		{"tune", `
 from ray import tune
