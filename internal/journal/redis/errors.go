@@ -35,7 +35,8 @@ func isTransient(err error) bool {
 	}
 	prefixes := []string{
 		"LOADING", "READONLY", "MASTERDOWN", "CLUSTERDOWN", "TRYAGAIN", "MOVED", "ASK ", "NOREPLICAS", "BUSY", "UNBLOCKED",
-		"redis: all sentinels", "redis: cluster has no nodes", "redis: connection pool", "redis: no master", "redis: nil",
+		"redis: all sentinels", "redis: connection pool", "redis: no master", "redis: nil",
+		"redis: cluster ", "redis: CLUSTER ", // Whatever the client finds wrong with a Cluster's topology, a failover may fix.
 		"ERR max number of clients",
 	}
 	return slices.ContainsFunc(prefixes, func(p string) bool { return strings.HasPrefix(err.Error(), p) })

@@ -46,7 +46,11 @@ func TestReplicationRisk(t *testing.T) {
 }
 
 func TestTransientErrors(t *testing.T) {
-	for reply, want := range map[string]bool{"LOADING the dataset": true, "READONLY replica": true, "NOAUTH": false, "OOM": false} {
+	for reply, want := range map[string]bool{
+		"LOADING the dataset": true, "READONLY replica": true, "NOAUTH": false, "OOM": false,
+		// The client says these while a Redis Cluster fails over.
+		"redis: cluster topology contains a node that is not online: slot 1": true, "redis: CLUSTER SHARDS shard 0 has no master": true,
+	} {
 		if got := isTransient(errors.New(reply)); got != want {
 			t.Errorf("%s: transient is %t", reply, got)
 		}
