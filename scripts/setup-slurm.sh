@@ -10,7 +10,8 @@ cd "$(dirname "$0")/.."
 mkdir -p bin
 
 PACKAGES='slurmctld slurmd slurmdbd slurm-client munge mariadb-server-core'
-TOOLS='submitit==1.5.4 hydra-core==1.3.8 hydra-submitit-launcher==1.2.0 snakemake==9.27.2 snakemake-executor-plugin-slurm==2.8.0 snakemake-executor-plugin-slurm-jobstep==0.6.1'
+# Hydra 1.3 does not start on Python 3.14.
+TOOLS='submitit==1.5.4 hydra-core==1.4.0rc3 hydra-submitit-launcher==1.4.0rc3 snakemake==9.27.2 snakemake-executor-plugin-slurm==2.8.0 snakemake-executor-plugin-slurm-jobstep==0.6.1'
 # The first is installed without its requirements, of which the plotting libraries are large and unused.
 GPUSTAT='slurm_gpustat==0.0.15 numpy pandas beartype humanize tabulate humanfriendly termcolor'
 
