@@ -32,7 +32,7 @@ type Attachment struct {
 	// Lost, if set, is called when the output has a gap, as after the server's disk was full.
 	Lost func()
 	// Merged, if set, is called after an attempt's output if Out may have got standard error too, and LF for CRLF. That
-	// happens on Kubernetes once the server's connection to the pod has broken, as at a restart of the server.
+	// is reported on Kubernetes after a restart of the server.
 	Merged func()
 
 	Tail int // replay only this many lines of earlier output; 0 replays all

@@ -181,8 +181,9 @@ func (r *recorder) copyLog(ctx context.Context, endedCleanly bool) {
 		streamEndedAt: time.Now(),
 		// Only a recording that began on an attach stream loses quality by switching to the log.
 		needsDegradedNote: wrapper.IsWrapped(r.pod.Load()) && (r.resumedAfterRestart || r.beganBeforeContainer),
-		// A terminal and a pod without the wrapper never have two streams.
-		needsMergedMark: wrapper.IsWrapped(r.pod.Load()) && !podinfo.TaskContainer(r.pod.Load()).TTY,
+		// A terminal and a pod without the wrapper never have two streams. Only a restart counts: a stream also breaks
+		// whenever a program leaves its input unread, and such pipelines would fail at random.
+		needsMergedMark: r.resumedAfterRestart && wrapper.IsWrapped(r.pod.Load()) && !podinfo.TaskContainer(r.pod.Load()).TTY,
 	}
 	for failures := 0; ; {
 		ended := r.containerEnded.fired()

@@ -83,26 +83,15 @@ func isMerged(t *testing.T, rs *Recorders, id runner.ID) bool {
 	return ok && m.Merged()
 }
 
-// TestMergedWithoutEarlierRecording: all output comes from the kubelet's log.
-func TestMergedWithoutEarlierRecording(t *testing.T) {
-	for name, c := range map[string]struct {
-		wrapped string
-		tty     bool
-		want    bool
-	}{
-		"after a failover":         {"0", false, true},
-		"a terminal":               {"0", true, false},
-		"an image without a shell": {"", false, false},
-	} {
-		rs := startRecorders(t, kubetest.NewClient(t, func(w http.ResponseWriter, _ *http.Request) {
-			fmt.Fprint(w, wrapper.LineAttached+"\n"+wrapper.LineStarting+"\na\n")
-		}))
-		id, pod := runner.ID{Task: 1, Epoch: 1}, podOfTask(corev1.PodSucceeded, map[string]string{wrapper.Annotation: c.wrapped})
-		pod.Spec.Containers[0].TTY = c.tty
-		rs.Observe(id, pod, false)
-		unittest.Equal(t, name, readLog(t, rs, "", runner.LogOptions{}), "a\n")
-		unittest.Equal(t, name, isMerged(t, rs, id), c.want)
-	}
+// All output comes from the kubelet's log, as it can on a busy cluster without any restart.
+func TestOutputIsNotMarkedWithoutARestart(t *testing.T) {
+	rs := startRecorders(t, kubetest.NewClient(t, func(w http.ResponseWriter, _ *http.Request) {
+		fmt.Fprint(w, wrapper.LineAttached+"\n"+wrapper.LineStarting+"\na\n")
+	}))
+	id := runner.ID{Task: 1, Epoch: 1}
+	rs.Observe(id, podOfTask(corev1.PodSucceeded, map[string]string{wrapper.Annotation: "0"}), false)
+	unittest.Equal(t, "output", readLog(t, rs, "", runner.LogOptions{}), "a\n")
+	unittest.Equal(t, "merged", isMerged(t, rs, id), false)
 }
 
 func readRecording(ctx context.Context, t *testing.T, rs *Recorders, id runner.ID) (stdout, stderr string) {
