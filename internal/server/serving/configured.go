@@ -41,8 +41,8 @@ type reloader struct {
 	*Options
 	store         *store
 	resolver      *resolver
-	flushOutcomes func()      // stores what the engines have shown so far
-	holdSync      sync.Locker // keeps changes from the endpoint, and is taken after store.changeMu
+	flushOutcomes func()                  // stores what the engines have shown so far
+	holdChanges   func() (publish func()) // see Serving.holdChanges
 
 	problems atomic.Pointer[map[string]*problem] // by model
 
@@ -158,8 +158,8 @@ func (rl *reloader) reconcile(ctx context.Context, specs []apitype.ModelSpec) (c
 	entries, problems := rl.checkEntries(ctx, basesFirst(specs)), map[string]*problem{}
 	rl.store.changeMu.Lock()
 	defer rl.store.changeMu.Unlock()
-	rl.holdSync.Lock() // The endpoint gets all changes together, so that an alias moves in one step.
-	defer rl.holdSync.Unlock()
+	publish := rl.holdChanges() // The endpoint gets all changes together, so that an alias moves in one step.
+	defer publish()
 	all := rl.store.all()
 	for name, err := range rl.RefusedModels { // map order is irrelevant: the iterations are independent
 		if name != "" {

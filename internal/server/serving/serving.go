@@ -12,6 +12,7 @@ import (
 	"reflect"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/gpupool/gpupool/client/apitype"
@@ -87,6 +88,8 @@ type Serving struct {
 	loaded    []*resolvedModel // as last passed to the endpoint; nil before that
 	selectors []endpoint.Model // likewise
 	skipped   map[string]error // the unusable models, which have been logged
+
+	beforeHold atomic.Pointer[[]catalog.Model] // what is listed while changes are held; otherwise nil
 }
 
 // New returns a model gateway. Until Run is called, it only lists the models.
@@ -156,7 +159,7 @@ func (s *Serving) connectParts() {
 		slots:   [2]chan struct{}{semaphore(), semaphore()},
 		byModel: map[string]*preparation{},
 	}
-	s.reloader = &reloader{Options: o, store: s.store, resolver: s.resolver, flushOutcomes: s.storeOutcomes, holdSync: &s.loadedMu}
+	s.reloader = &reloader{Options: o, store: s.store, resolver: s.resolver, flushOutcomes: s.storeOutcomes, holdChanges: s.holdChanges}
 	s.reloader.problems.Store(&map[string]*problem{})
 }
 
@@ -283,6 +286,20 @@ func (s *Serving) syncEndpoint() {
 		models[i] = d.Model
 	}
 	s.endpoint.ReplaceModels(slices.Concat(models, selectors))
+}
+
+// holdChanges keeps changes of the store from the endpoint and from listings. publish passes them on in that order, so
+// that whoever has seen a change can rely on it. The caller holds store.changeMu throughout.
+func (s *Serving) holdChanges() (publish func()) {
+	s.loadedMu.Lock()
+	s.beforeHold.Store(new(s.store.all()))
+	return func() {
+		s.loadedMu.Unlock()
+		if s.endpoint.Catalogue().IsLoaded() { // Run loads it first, once it knows the workers.
+			s.syncEndpoint()
+		}
+		s.beforeHold.Store(nil)
+	}
 }
 
 func (s *Serving) requestSync() {

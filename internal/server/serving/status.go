@@ -81,6 +81,9 @@ func (s *Serving) describeModels(tenant string, includeSpec bool, choose func([]
 // ask one.
 func (s *Serving) listed() []catalog.Model {
 	all, stalled := fsutil.Try(&s.answers.journal, fsutil.Patience, s.store.all)
+	if before := s.beforeHold.Load(); before != nil { // Read second, because a hold may begin meanwhile.
+		return *before
+	}
 	if last := s.store.last.Load(); stalled != nil && last != nil {
 		return *last
 	} else if stalled != nil {

@@ -160,3 +160,26 @@ func TestRefusedEntryKeepsItsModelAndIsItsProblem(t *testing.T) {
 	unittest.Equal(t, "at a reload", problems(), []string{"kept: bad pool"})
 	unittest.Equal(t, "served", s.described("kept").Command, []string{"sleep"})
 }
+
+// A script that sees its change in the list, or the end of the reload in the log, sends its requests at once.
+func TestReloadIsListedOnlyOnceItIsInForce(t *testing.T) {
+	o, restricted := host(t), commandModel("kept")
+	o.ConfigModels, restricted.Tenants = []apitype.ModelSpec{commandModel("kept"), commandModel("old")}, []string{"ann"}
+	s := New(o)
+	must(t, s.reloader.applyConfigured(t.Context()))
+	unittest.Equal(t, "loaded before the workers are known", s.endpoint.Catalogue().IsLoaded(), false)
+	s.syncEndpoint()
+	expectForBob := func(when string, want ...string) {
+		var listed []string
+		for _, m := range s.Models("bob", false) {
+			listed = append(listed, m.ID)
+		}
+		served := slices.DeleteFunc([]string{"kept", "new", "old"}, func(name string) bool { return s.endpoint.Catalogue().Find(name, "bob") == nil })
+		unittest.Equal(t, "listed "+when, listed, want)
+		unittest.Equal(t, "served "+when, served, want)
+	}
+	s.store.onDelete = func(string, []string) { expectForBob("during the reload", "kept", "old") }
+	_, _, err := s.Reload(t.Context(), ConfigFile{Models: []apitype.ModelSpec{restricted, commandModel("new")}})
+	must(t, err)
+	expectForBob("after the reload", "new")
+}
