@@ -181,9 +181,14 @@ func testExec(s *suite) {
 	p.Close()
 
 	// Closing a terminal session sends SIGHUP.
+	_, inContainer := s.r.(HostPIDs)
+	printSize := "stty size"
+	if inContainer { // Podman may set the size after the start, with a SIGWINCH (its issue 10710).
+		printSize = `until [ "$(stty size 2>/dev/null)" = "20 90" ]; do sleep 0.02; done; ` + printSize
+	}
 	p, err = s.r.Exec(s.ctx, id, runner.Exec{
 		Terminal: work.Terminal{Cols: 90, Rows: 20},
-		Command:  []string{"/bin/sh", "-c", "trap 'echo gone > " + s.dir + "/gone; exit' HUP; stty size; while :; do sleep 0.02; done"},
+		Command:  []string{"/bin/sh", "-c", "trap 'echo gone > " + s.dir + "/gone; exit' HUP; " + printSize + "; while :; do sleep 0.02; done"},
 	})
 	s.must(err)
 	s.expectText(p.Out, "20 90\r\n")
@@ -191,7 +196,7 @@ func testExec(s *suite) {
 	s.awaitFile("gone")
 
 	_, err = s.r.Exec(s.ctx, id, runner.Exec{Command: []string{"/no/such"}})
-	_, inContainer := s.r.(HostPIDs) // In a container, Exec cannot detect a missing program in advance.
+	// In a container, Exec cannot detect a missing program in advance.
 	if notExecuted, ok := errors.AsType[*runner.NotExecutedError](err); !inContainer && (!ok || notExecuted.Code != 127) {
 		s.Errorf("a missing program: %v", err)
 	}
