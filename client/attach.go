@@ -180,24 +180,8 @@ func (a *attachment) serveConnection(ctx context.Context, onConnected func()) er
 		if err := json.Unmarshal(b, &n); err != nil {
 			return err
 		}
-		if n.Lost && a.Lost != nil {
-			a.Lost()
-		}
-		if n.Merged && a.Merged != nil {
-			a.Merged()
-		}
-		if n.InputCut && a.in.mayBeMissed(a.delivered) {
-			return ErrInputCut
-		}
-		if n.From != nil { // the position of the output that follows
-			restarted := a.next.Epoch > 0 && n.From.Epoch > a.next.Epoch
-			if restarted && a.Again != nil {
-				a.Again()
-			}
-			a.next = *n.From
-			if restarted && a.Input {
-				return errRestarted
-			}
+		if err := a.handleNote(n); err != nil {
+			return err
 		}
 		if n.In != nil { // how much input the program has read
 			a.delivered = max(a.delivered, n.In.At)
@@ -211,6 +195,30 @@ func (a *attachment) serveConnection(ctx context.Context, onConnected func()) er
 			sending = true
 		}
 	}
+}
+
+// handleNote acts on all of a control message but its acknowledgement of input. An error ends the connection.
+func (a *attachment) handleNote(n apitype.Note) error {
+	if n.Lost && a.Lost != nil {
+		a.Lost()
+	}
+	if n.Merged && a.Merged != nil {
+		a.Merged()
+	}
+	if n.InputCut && a.in.mayBeMissed(a.delivered) {
+		return ErrInputCut
+	}
+	if n.From != nil { // the position of the output that follows
+		restarted := a.next.Epoch > 0 && n.From.Epoch > a.next.Epoch
+		if restarted && a.Again != nil {
+			a.Again()
+		}
+		a.next = *n.From
+		if restarted && a.Input {
+			return errRestarted
+		}
+	}
+	return nil
 }
 
 // resize sends the terminal's last known size, and then each new one, until the connection ends.
