@@ -88,7 +88,9 @@ func newClient(o *redis.UniversalOptions) redis.UniversalClient {
 	}
 	cluster := o.Cluster()
 	cluster.ClusterStateReloadInterval = slotMapRefreshInterval
-	return redis.NewClusterClient(cluster)
+	client := redis.NewClusterClient(cluster)
+	client.OnNewNode(func(node *redis.Client) { node.AddHook(slotsOnly{}) })
+	return client
 }
 
 // disableClientLog stops go-redis from logging to stderr. The problems that it would log also reach us as errors.

@@ -40,6 +40,24 @@ func TestOnCluster(t *testing.T) {
 	conformance(t, strings.Replace(singleNodeCluster(t).URL(), "redis:", "redis+cluster:", 1), nil)
 }
 
+// After a failover, Redis 7.2.0 to 7.2.5 leave the new primary's slots out of CLUSTER SHARDS.
+func TestClusterIsAskedOnlyForItsSlots(t *testing.T) {
+	s := singleNodeCluster(t)
+	lead(t, redis.Options{URL: strings.Replace(s.URL(), "redis:", "redis+cluster:", 1)})
+	if stats := s.Do("INFO", "commandstats"); strings.Contains(stats, "cluster|shards") || !strings.Contains(stats, "cluster|slots") {
+		t.Errorf("want CLUSTER SLOTS and no CLUSTER SHARDS, got\n%s", stats)
+	}
+
+	// The error of CLUSTER SLOTS decides whether to wait, and what to advise.
+	s.Do("ACL", "SETUSER", "pool", "on", ">secret", "~*", "+@all", "-cluster")
+	for user, want := range map[string]string{"pool:secret": "cluster|slots", "pool:wrong": "WRONGPASS"} {
+		_, err := redis.Open(ctx, redis.Options{URL: fmt.Sprintf("redis+cluster://%s@127.0.0.1:%d", user, s.Port)})
+		if err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%s: got %v, want %s", user, err, want)
+		}
+	}
+}
+
 // The conformance suite runs over a Unix socket, with synchronous replication.
 func TestOnSocketWithReplica(t *testing.T) {
 	s := redistest.Start(t, "appendfsync", "everysec")
