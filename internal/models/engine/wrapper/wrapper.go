@@ -193,7 +193,17 @@ const callKey = "GPUPOOL_CALL"
 // tracedPort is PORT in a dry run. It is a number, because scripts compute other ports from it.
 const tracedPort = "59731"
 
-var tracedPortInWord = lazyregexp.New(`\b` + tracedPort + `\b`)
+var number = lazyregexp.New(`\d+`)
+
+// withPortVariable puts $PORT back into a word, as in name_59731 or -p59731:80, but not into a longer number.
+func withPortVariable(word string) string {
+	return number().ReplaceAllStringFunc(word, func(digits string) string {
+		if digits == tracedPort {
+			return "$PORT"
+		}
+		return digits
+	})
+}
 
 func (t *tracer) run(ctx context.Context, dir string, env []string) {
 	defer func() { _ = recover() }() // The interpreter panics on some constructs that it lacks.
@@ -244,12 +254,12 @@ func (t *tracer) record(shell interp.HandlerContext, args []string) error {
 	defer t.mu.Unlock()
 	args = slices.Clone(args)
 	for i, word := range args {
-		args[i] = tracedPortInWord().ReplaceAllLiteralString(word, "$PORT")
+		args[i] = withPortVariable(word)
 	}
 	command := []string{"env"}
 	for name, v := range shell.Env.Each {
 		if v.Exported && (name == "HF_HOME" || name == "HF_HUB_CACHE" || strings.HasPrefix(name, "LLAMA_ARG_")) {
-			command = append(command, name+"="+tracedPortInWord().ReplaceAllLiteralString(shell.Env.Get(name).String(), "$PORT"))
+			command = append(command, name+"="+withPortVariable(shell.Env.Get(name).String()))
 		}
 	}
 	slices.Sort(command[1:])

@@ -57,6 +57,14 @@ func TestScriptMayComputeWithItsPort(t *testing.T) {
 	}
 }
 
+// A container whose name lacks $PORT is taken to have a fixed one, so its engine is stopped before the next one starts.
+func TestPortInsideAWordStaysAVariable(t *testing.T) {
+	const line = "docker run --name tei_$PORT -p$PORT:$PORT my/tei:159731"
+	marked, advice, _ := trace(t, line)
+	_, traced := engine.ScriptCall(marked)
+	unittest.Contains(t, "command"+advice, strings.Join(traced, " "), line)
+}
+
 func TestDryRunChangesAndRevealsNothing(t *testing.T) {
 	marked, _, dir := trace(t, "rm serve.sh; touch a; echo >b; docker run -e HF_TOKEN=secret vllm --model m --api-key secret")
 	files, _ := os.ReadDir(dir)
