@@ -9,7 +9,7 @@ import (
 
 // slotsOnly is a hook that makes the Cluster client read its slot map from CLUSTER SLOTS, by failing CLUSTER SHARDS.
 // After a failover, Redis 7.2.0 to 7.2.5 leave the new primary's slots out of CLUSTER SHARDS, so the client would not
-// find the journal while the old primary is down.
+// find the journal while the old primary is down (Redis issue 13414).
 type slotsOnly struct{}
 
 // DialHook implements redis.Hook.
