@@ -47,7 +47,7 @@ func (s *streamAPI) routes() {
 		description: streamDoc + " The control message {\"from\":{\"epoch\":1,\"at\":0}} gives the offset of the output that follows: count from there, and " +
 			"pass the offset when reconnecting. {\"in\":{\"at\":0}} gives the amount of input consumed: resume sending from there. " +
 			"{\"lost\":true} reports a gap in the output, and {\"input_cut\":true} that a broken connection to a pod has closed its input early. " +
-			"{\"merged\":true} follows an attempt whose standard output came in part from the kubelet's log, with standard error mixed in and CRLF as LF. " +
+			"{\"merged\":true} follows an attempt whose standard output came in part from the kubelet's log after a restart or a broken connection, with standard error mixed in and CRLF as LF. " +
 			"Viewers can only read.",
 	}, s.attachTask)
 	register(g, op{

@@ -442,14 +442,22 @@ func (c *labCluster) reportsCutInput() {
 	}
 }
 
-// reportsInputCutByAPIServer: the program ends as soon as its stream breaks, like one that leaves input unread.
+// reportsInputCutByAPIServer: the program ends as soon as its stream breaks, like one that leaves input unread. Beside it,
+// another has no input, and writes to both streams afterwards.
 func (c *labCluster) reportsInputCutByAPIServer() {
+	data := c.begin(inBusybox("echo 1; "+awaitFile("up")+"echo warning >&2", "--name", "cut-data")...)
+	c.until("the other has written", func() bool { return data.stdout.String() == "1\n" })
+	pod := c.podNamed("cut-data")
 	b := c.beginWithInput(c.openPipe("1\n"), inBusybox("cat")...)
 	c.until("it has written", func() bool { return b.stdout.String() == "1\n" })
 	c.StopComponent(controlplane.APIServer, syscall.SIGKILL)
 	harness.Must(c.T, c.StartComponent(c.ctx, controlplane.APIServer))
 	if got := b.wait(); got.Code == 0 || !strings.Contains(got.Stderr, "only part of its input") {
 		c.T.Error(got)
+	}
+	c.touch(pod, "up")
+	if got := data.wait(); !isCorrupt(got) || !strings.Contains(got.Stdout, "warning\n") {
+		c.T.Errorf("standard error in standard output must fail the run: %s", got)
 	}
 }
 

@@ -8,6 +8,7 @@ import (
 	corev1 "k8s.io/api/core/v1"
 
 	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
+	"github.com/gpupool/gpupool/internal/site/kubernetes/wrapper"
 )
 
 // A stream that ends without an exit status need not have cut the program's input. The connection is also reset when the
@@ -36,4 +37,15 @@ func (r *recorder) outlivedItsInput() bool {
 	return brokeAt != nil && slices.ContainsFunc(r.pod.Load().Status.ContainerStatuses, func(s corev1.ContainerStatus) bool {
 		return s.Name == podinfo.ContainerName && s.State.Terminated != nil && s.State.Terminated.FinishedAt.After(brokeAt.Add(clockSlack))
 	})
+}
+
+// markIfMerged tells clients that expect two streams that the output came from the kubelet's log because its stream was
+// cut. A mere reset does not count, or pipelines through head would fail at random. A terminal and a pod without the
+// wrapper never have two streams.
+func (r *recorder) markIfMerged() {
+	pod := r.pod.Load()
+	hasTwoStreams := wrapper.IsWrapped(pod) && !podinfo.TaskContainer(pod).TTY
+	if hasTwoStreams && r.copiedFromLog && (r.resumedAfterRestart || r.parent.archive.InputWasCut(r.id)) {
+		r.out.MarkMerged()
+	}
 }

@@ -14,7 +14,6 @@ import (
 	"github.com/gpupool/gpupool/internal/site/kubernetes/wrapper"
 
 	"github.com/gpupool/gpupool/internal/site/kubernetes/kubeapi"
-	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
 	"github.com/gpupool/gpupool/internal/site/runner"
 	corev1 "k8s.io/api/core/v1"
 )
@@ -181,9 +180,6 @@ func (r *recorder) copyLog(ctx context.Context, endedCleanly bool) {
 		streamEndedAt: time.Now(),
 		// Only a recording that began on an attach stream loses quality by switching to the log.
 		needsDegradedNote: wrapper.IsWrapped(r.pod.Load()) && (r.resumedAfterRestart || r.beganBeforeContainer),
-		// A terminal and a pod without the wrapper never have two streams. Only a restart counts: a stream also breaks
-		// whenever a program leaves its input unread, and such pipelines would fail at random.
-		needsMergedMark: r.resumedAfterRestart && wrapper.IsWrapped(r.pod.Load()) && !podinfo.TaskContainer(r.pod.Load()).TTY,
 	}
 	for failures := 0; ; {
 		ended := r.containerEnded.fired()
@@ -223,7 +219,6 @@ type logCopy struct {
 	endedCleanly      bool      // the last stream seemed to end with the container
 	streamEndedAt     time.Time // of the last attach or log stream
 	needsDegradedNote bool      // the user has not been told yet that the output comes from the log
-	needsMergedMark   bool      // the recording does not say so yet, to clients that expect two streams
 }
 
 // copyOnce finds where the recording ends in the log, and copies from there. It reads the log twice: first to compare
@@ -320,9 +315,9 @@ func (c *logCopy) write(out io.Writer, line []byte) {
 	if len(line) == 0 {
 		return
 	}
-	if c.needsMergedMark {
-		c.needsMergedMark = false
-		c.out.MarkMerged()
+	if !c.copiedFromLog {
+		c.copiedFromLog = true
+		c.markIfMerged()
 	}
 	if c.needsDegradedNote {
 		c.needsDegradedNote = false

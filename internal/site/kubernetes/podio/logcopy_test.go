@@ -83,6 +83,21 @@ func isMerged(t *testing.T, rs *Recorders, id runner.ID) bool {
 	return ok && m.Merged()
 }
 
+// Every run of such an image would fail.
+func TestOutputWithoutTheWrapperIsNeverMarked(t *testing.T) {
+	rs := startRecorders(t, kubetest.NewClient(t, func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, "a\nb\n") }))
+	id := runner.ID{Task: 1, Epoch: 1}
+	before, err := rs.archive.Record(id, "ann")
+	kubetest.Must(t, err)
+	fmt.Fprint(before.Stream(false), "a\n")
+	before.MarkInputCut()
+	before.Close(false)
+	rs.Observe(id, podOfTask(corev1.PodSucceeded, nil), false)
+	rs.wg.Wait()
+	unittest.Equal(t, "output", readLog(t, rs, "", runner.LogOptions{}), "a\nb\n")
+	unittest.Equal(t, "merged", isMerged(t, rs, id), false)
+}
+
 // All output comes from the kubelet's log, as it can on a busy cluster without any restart.
 func TestOutputIsNotMarkedWithoutARestart(t *testing.T) {
 	rs := startRecorders(t, kubetest.NewClient(t, func(w http.ResponseWriter, _ *http.Request) {

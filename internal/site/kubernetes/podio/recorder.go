@@ -46,6 +46,7 @@ type recorder struct {
 	beganBeforeContainer bool // the container had not started when this recorder did
 	resumedAfterRestart  bool // an earlier run of the server began this recording
 	sentStartToWrapper   bool
+	copiedFromLog        bool // this recorder has taken output from the kubelet's log
 
 	pod              atomic.Pointer[corev1.Pod]
 	containerStarted event
@@ -214,6 +215,7 @@ func (r *recorder) run(ctx context.Context) {
 		r.copyLog(ctx, endedCleanly)
 		if r.outlivedItsInput() {
 			r.out.MarkInputCut()
+			r.markIfMerged()
 		}
 	}
 	r.explainFailedStart()

@@ -111,10 +111,13 @@ func TestInputIsCutWithItsStream(t *testing.T) {
 		logStatus int
 		runsOn    time.Duration
 		want      error
+		rest      string // output that only the kubelet's log has
+		isMerged  bool
 	}{
-		"the kubelet restarts":            {http.StatusInternalServerError, 0, runner.ErrInputCut},
-		"a proxy restarts":                {http.StatusOK, time.Hour, runner.ErrInputCut},
-		"the program leaves input unread": {http.StatusOK, 0, runner.ErrNotRunning},
+		"the kubelet restarts":            {http.StatusInternalServerError, 0, runner.ErrInputCut, "a\n", true},
+		"a proxy restarts":                {http.StatusOK, time.Hour, runner.ErrInputCut, "a\n", true},
+		"nothing more is written":         {http.StatusOK, time.Hour, runner.ErrInputCut, "", false},
+		"the program leaves input unread": {http.StatusOK, 0, runner.ErrNotRunning, "a\n", false},
 	} {
 		broke, began := newEvent(), time.Now()
 		rs := startRecorders(t, kubetest.NewClient(t, func(w http.ResponseWriter, r *http.Request) {
@@ -123,6 +126,7 @@ func TestInputIsCutWithItsStream(t *testing.T) {
 					w.WriteHeader(c.logStatus)
 				}
 				broke.fire()
+				fmt.Fprint(w, wrapper.LineAttached+"\n"+wrapper.LineStarting+"\n"+c.rest)
 				return
 			}
 			streams, end := acceptStreams(w, r)
@@ -147,6 +151,9 @@ func TestInputIsCutWithItsStream(t *testing.T) {
 		rs.wg.Wait()
 		_, err := rs.Input(t.Context(), id)
 		unittest.Equal(t, name, err, c.want)
+		stdout, _ := readRecording(t.Context(), t, rs, id)
+		unittest.Equal(t, name+": output", stdout, c.rest)
+		unittest.Equal(t, name+": merged", isMerged(t, rs, id), c.isMerged)
 	}
 }
 
