@@ -222,7 +222,8 @@ func TestLabUserGoesStraightToAGroupsQuota(t *testing.T) {
 		harness.Until(t.Context(), t, "the group's quota applies", func() bool {
 			return strings.Contains(m.root("gpupool quota set "+user+" --limit 8 2>&1; true"), "has the quota of a group")
 		})
-		m.says(user, "gpupool ps | grep -c ' running '", `^1\n`)
+		harness.Until(t.Context(), t, "a job runs", func() bool { return strings.Contains(m.mustRun(user, "gpupool ps"), " running ") })
+		m.says(user, "gpupool ps | grep -c -e ' starting ' -e ' running '", `^1\n`)
 		m.cancelAll()
 	}
 }
