@@ -84,6 +84,17 @@ func wantScopedHits(ann, bob cacheCaller, route string, survivesBob bool) {
 
 var cachingRoutes = []string{"/v1/chat/completions", "/v1/completions", "/v1/responses", "/v1/messages", "/models/chat/v1/chat/completions"}
 
+// loggedStarts counts llama.cpp's starts in what a command prints. It waits for some, because a line reaches the log
+// through the worker, and an answer can overtake it.
+func loggedStarts(t *testing.T, s *harness.Server, atLeast int, command ...string) (starts int) {
+	t.Helper()
+	harness.Until(t.Context(), t, fmt.Sprint("the log has start ", atLeast), func() bool {
+		starts = strings.Count(s.MustRun(command...), "server is listening")
+		return starts >= atLeast
+	})
+	return starts
+}
+
 func TestLlamaCPPKeepsScopesApart(t *testing.T) {
 	hosttest.Long(t)
 	t.Parallel()
@@ -98,7 +109,7 @@ func TestLlamaCPPKeepsScopesApart(t *testing.T) {
 	}
 	wantStarts := func(want int) {
 		t.Helper()
-		unittest.Equal(t, "starts of the engine", strings.Count(s.MustRun("logs", "1"), "server is listening"), want)
+		unittest.Equal(t, "starts of the engine", loggedStarts(t, s, want, "logs", "1"), want)
 	}
 
 	// Ann has more conversations than slots, so only the cache in RAM has her first.
@@ -171,9 +182,7 @@ func TestLlamaCPPKeepsEmbeddingsApart(t *testing.T) {
 	embed := func(c cacheCaller, model, input string) {
 		harness.Must(t, c.call(ctx, http.MethodPost, "/v1/embeddings", map[string]string{"model": model, "input": input}, nil))
 	}
-	starts := func(model string) int {
-		return strings.Count(s.MustRun("models", "logs", model), "server is listening")
-	}
+	starts := func(model string) int { return loggedStarts(t, s, 1, "models", "logs", model) }
 	counters := func() []string { // one for each engine
 		body, err := openAIClient{s.WaitURL(ctx), s.Token()}.open(ctx, http.MethodGet, "/metrics/engines", nil)
 		harness.Must(t, err)
