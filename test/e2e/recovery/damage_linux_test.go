@@ -34,8 +34,8 @@ func TestPowerLoss(t *testing.T) {
 	s.Start()
 	s.Ready(t.Context())
 	cutPower := func() {
+		s.StopWith(syscall.SIGKILL) // This flushes nothing. A copy beside a writer could show what no power loss leaves.
 		sh("cp --sparse=always image after").OK(t)
-		s.StopWith(syscall.SIGKILL)
 		harness.KillAll(t, s.Data)
 		harness.Until(t.Context(), t, "the disk is unmounted", func() bool { return sh("umount disk").Code == 0 })
 		sh("mv after image; " + mount).OK(t)
