@@ -213,10 +213,12 @@ func TestLlamaCPPKeepsEmbeddingsApart(t *testing.T) {
 	unittest.Equal(t, "starts for Ann alone", starts("last"), 1)
 	embed(bob, "last", "Hello.")
 
+	// A change of scope wipes both slots, in one decode or in two. So Ann takes them back first, and only Bob pays for that.
+	embed(ann, "last", "Hello.")
 	input = newInput()
 	first, again, guess := cost(ann, input), cost(ann, input), cost(bob, input)
 	t.Logf("decodes of Ann's input: %d; of her repetition: %d; of Bob's guess: %d", first, again, guess)
-	if again != 1 || guess < first {
+	if again != 1 || guess <= first {
 		t.Error("want hits for Ann alone")
 	}
 
