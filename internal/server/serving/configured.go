@@ -128,8 +128,8 @@ func (rl *reloader) setProblems(problems map[string]*problem) {
 }
 
 // withProblems adds the configured models that could not even be stored, so that they are listed with their problems.
-func (rl *reloader) withProblems(all []catalog.Model) ([]catalog.Model, map[string]*problem) {
-	problems, stored := *rl.problems.Load(), len(all)
+func (l listing) withProblems() ([]catalog.Model, map[string]*problem) {
+	all, problems, stored := l.models, l.problems, len(l.models)
 	for name, p := range problems { // map order is irrelevant: sorted below
 		if catalog.Find(all, name) == nil {
 			def := catalog.Model{Definition: catalog.Definition{ModelSpec: p.spec}, FromConfig: true, Created: time.Now()}

@@ -25,7 +25,7 @@ var (
 func (s *Serving) Export(ctx context.Context) apitype.ModelExport {
 	s.storeOutcomes()
 	out := apitype.ModelExport{Models: []apitype.ModelSpec{}}
-	for _, stored := range s.store.all() {
+	for _, stored := range s.listed().models {
 		def := stored.At(stored.History.Base())
 		warn := func(format string, args ...any) {
 			out.Warnings = append(out.Warnings, "model "+def.Name+": "+fmt.Sprintf(format, args...))

@@ -35,7 +35,7 @@ func (s *Serving) readPastOutput(ctx context.Context, model string, tailLines in
 		why = "only the workers that ran most recently were searched"
 	}
 	begins := map[runner.ID]int64{}
-	if def := catalog.Find(s.listed(), model); def != nil {
+	if def := catalog.Find(s.listed().models, model); def != nil {
 		for _, at := range def.LogFrom {
 			begins[runner.ID{Task: at.Task, Epoch: at.Epoch}] = at.Offset
 		}

@@ -12,7 +12,7 @@ import (
 // Revisions returns the definition that a change of a model starts from, and the model's history.
 func (s *Serving) Revisions(name string) (base *apitype.ModelSpec, all []apitype.ModelHistoryEntry) {
 	s.storeOutcomes()
-	def := catalog.Find(s.store.all(), name)
+	def := catalog.Find(s.listed().models, name)
 	if def == nil {
 		return nil, nil
 	}

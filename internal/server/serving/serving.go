@@ -89,7 +89,7 @@ type Serving struct {
 	selectors []endpoint.Model // likewise
 	skipped   map[string]error // the unusable models, which have been logged
 
-	beforeHold atomic.Pointer[[]catalog.Model] // what is listed while changes are held; otherwise nil
+	beforeHold atomic.Pointer[listing] // what is listed while changes are held; otherwise nil
 }
 
 // New returns a model gateway. Until Run is called, it only lists the models.
@@ -292,7 +292,7 @@ func (s *Serving) syncEndpoint() {
 // that whoever has seen a change can rely on it. The caller holds store.changeMu throughout.
 func (s *Serving) holdChanges() (publish func()) {
 	s.loadedMu.Lock()
-	s.beforeHold.Store(new(s.store.all()))
+	s.beforeHold.Store(&listing{s.store.all(), *s.reloader.problems.Load()})
 	return func() {
 		s.loadedMu.Unlock()
 		if s.endpoint.Catalogue().IsLoaded() { // Run loads it first, once it knows the workers.

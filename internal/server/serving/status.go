@@ -24,7 +24,7 @@ func (s *Serving) ModelsFor(tenant, name string) []apitype.Model {
 // describeModels describes a selection of the models, which must include the bases and targets of each.
 func (s *Serving) describeModels(tenant string, includeSpec bool, choose func([]catalog.Model) []catalog.Model) []apitype.Model {
 	pending := s.preparer.pendingLoads() // It is read first, or a load that passes to the endpoint meanwhile would be missed.
-	all, problems := s.reloader.withProblems(s.listed())
+	all, problems := s.listed().withProblems()
 	all = choose(all)
 	visible := catalog.VisibleTo(tenant, all)
 	statuses, _ := s.engineStatuses(func(name string) bool { return visible[name] })
@@ -77,19 +77,25 @@ func (s *Serving) describeModels(tenant string, includeSpec bool, choose func([]
 	return out
 }
 
-// listed returns the stored models without waiting for a journal that stalls, because many clients list them before they
-// ask one.
-func (s *Serving) listed() []catalog.Model {
+// listing is what users are shown: the stored models, and the problems of those in the configuration file.
+type listing struct {
+	models   []catalog.Model
+	problems map[string]*problem
+}
+
+// listed does not wait for a journal that stalls, because many clients list the models before they ask one.
+func (s *Serving) listed() listing {
+	problems := *s.reloader.problems.Load() // Read first, or a model that is repaired meanwhile would be in neither.
 	all, stalled := fsutil.Try(&s.answers.journal, fsutil.Patience, s.store.all)
-	if before := s.beforeHold.Load(); before != nil { // Read second, because a hold may begin meanwhile.
+	if before := s.beforeHold.Load(); before != nil { // Read last, because a hold may begin meanwhile.
 		return *before
 	}
 	if last := s.store.last.Load(); stalled != nil && last != nil {
-		return *last
+		all = *last
 	} else if stalled != nil {
-		return s.store.all()
+		all = s.store.all()
 	}
-	return all
+	return listing{all, problems}
 }
 
 // Statuses returns the state and the definition of each model, and the number of model swaps on GPUs. A follower runs no
@@ -120,7 +126,7 @@ func (s *Serving) engineStatuses(isWanted func(name string) bool) (all map[strin
 func (s *Serving) Finishing(tenant string) (all []apitype.RemovedModel) {
 	statuses, _ := s.endpoint.Statuses()
 	for _, name := range slices.Sorted(maps.Keys(statuses)) {
-		if n := statuses[name].Running; n > 0 && s.History.WasRemoved(name, tenant) && catalog.Find(s.listed(), name) == nil {
+		if n := statuses[name].Running; n > 0 && s.History.WasRemoved(name, tenant) && catalog.Find(s.listed().models, name) == nil {
 			all = append(all, apitype.RemovedModel{ID: name, Running: n})
 		}
 	}
@@ -178,7 +184,7 @@ func (s *Serving) Fit(name string) *apitype.ModelFit {
 // MemoryLedgers returns how each worker's GPU memory is divided among its engines. The names of models that the tenant
 // may not use are blanked.
 func (s *Serving) MemoryLedgers(tenant string) []apitype.ModelGPU {
-	visible, all := catalog.VisibleTo(tenant, s.listed()), s.endpoint.Ledgers()
+	visible, all := catalog.VisibleTo(tenant, s.listed().models), s.endpoint.Ledgers()
 	for _, g := range all {
 		for i := range g.Engines {
 			e := &g.Engines[i]

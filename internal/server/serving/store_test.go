@@ -183,3 +183,25 @@ func TestReloadIsListedOnlyOnceItIsInForce(t *testing.T) {
 	must(t, err)
 	expectForBob("after the reload", "new")
 }
+
+func TestRepairedModelStaysListedDuringItsReload(t *testing.T) {
+	o, nobodys := host(t), commandModel("m")
+	nobodys.User = "no-such-user"
+	o.ConfigModels = []apitype.ModelSpec{nobodys}
+	s := New(o)
+	must(t, s.reloader.applyConfigured(t.Context()))
+	expect := func(when string, hasProblem bool) {
+		listed := s.Models("", true)
+		unittest.Equal(t, "listed "+when, len(listed) == 1 && (listed[0].Problem != "") == hasProblem, true)
+		base, _ := s.Revisions("m")
+		unittest.Equal(t, "defined "+when, base != nil, !hasProblem)
+		unittest.Equal(t, "exported "+when, len(s.Export(t.Context()).Models) == 1, !hasProblem)
+	}
+	s.reloader.holdChanges = func() func() {
+		publish := s.holdChanges()
+		return func() { expect("at the end of the reload", true); publish() }
+	}
+	_, _, err := s.Reload(t.Context(), ConfigFile{Models: []apitype.ModelSpec{commandModel("m")}})
+	must(t, err)
+	expect("after the reload", false)
+}
