@@ -45,7 +45,8 @@ func (r *recorder) outlivedItsInput() bool {
 func (r *recorder) markIfMerged() {
 	pod := r.pod.Load()
 	hasTwoStreams := wrapper.IsWrapped(pod) && !podinfo.TaskContainer(pod).TTY
-	if hasTwoStreams && r.copiedFromLog && (r.resumedAfterRestart || r.parent.archive.InputWasCut(r.id)) {
+	ownStreamWasCut := r.inputBrokeAt.Load() != nil && r.parent.archive.InputWasCut(r.id) // not that of an earlier leader
+	if hasTwoStreams && r.copiedFromLog && (r.resumedAfterRestart || ownStreamWasCut) {
 		r.out.MarkMerged()
 	}
 }

@@ -98,13 +98,14 @@ func TestOutputWithoutTheWrapperIsNeverMarked(t *testing.T) {
 	unittest.Equal(t, "merged", isMerged(t, rs, id), false)
 }
 
-// All output comes from the kubelet's log, as it can on a busy cluster without any restart.
+// A new leader has no recording, so all output comes from the kubelet's log. A rolling upgrade must not fail every run.
 func TestOutputIsNotMarkedWithoutARestart(t *testing.T) {
 	rs := startRecorders(t, kubetest.NewClient(t, func(w http.ResponseWriter, _ *http.Request) {
 		fmt.Fprint(w, wrapper.LineAttached+"\n"+wrapper.LineStarting+"\na\n")
 	}))
-	id := runner.ID{Task: 1, Epoch: 1}
-	rs.Observe(id, podOfTask(corev1.PodSucceeded, map[string]string{wrapper.Annotation: "0"}), false)
+	id, pod := runner.ID{Task: 1, Epoch: 1}, podOfTask(corev1.PodSucceeded, map[string]string{})
+	wrapper.Wrap(pod, runner.Spec{})
+	rs.Observe(id, pod, false)
 	unittest.Equal(t, "output", readLog(t, rs, "", runner.LogOptions{}), "a\n")
 	unittest.Equal(t, "merged", isMerged(t, rs, id), false)
 }
