@@ -99,6 +99,13 @@ func (c *scriptedPool) Cancel(_ context.Context, id work.TaskID, why string) err
 	return nil
 }
 
+// submitted takes the lock, because a sleep of the test does not order its read before a later submission.
+func (c *scriptedPool) submitted() int {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.submissions
+}
+
 // after lets a request wait for a duration, and returns the number of submitted workers and the model's reason.
 func (c *scriptedPool) after(t *testing.T, d time.Duration) (asked int, why string) {
 	c.changed = make(chan struct{})
@@ -108,9 +115,7 @@ func (c *scriptedPool) after(t *testing.T, d time.Duration) (asked int, why stri
 	go e.NewTicket(e.Catalogue().Find("m", ""), event.RequestArrived{}).WaitForEngine(t.Context()) //nolint:errcheck // it waits
 	time.Sleep(d)
 	all, _ := e.Statuses()
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.submissions, all["m"].Reason
+	return c.submitted(), all["m"].Reason
 }
 
 func TestRefusedWorkerIsResubmitted(t *testing.T) {
@@ -166,8 +171,8 @@ func TestRepeatedRefusalIsLoggedOnce(t *testing.T) {
 		f.request("m")
 		time.Sleep(time.Minute)
 		synctest.Wait()
-		if f.pool.submissions < 2 || strings.Count(log.String(), "not now") != 1 {
-			t.Errorf("after %d refusals, the log is %q", f.pool.submissions, &log)
+		if f.pool.submitted() < 2 || strings.Count(log.String(), "not now") != 1 {
+			t.Errorf("after %d refusals, the log is %q", f.pool.submitted(), &log)
 		}
 	})
 }

@@ -107,14 +107,14 @@ func TestUnsupportedWorkerIsStopped(t *testing.T) {
 		reportAsOld(1, 0)
 		unittest.Equal(t, "reasons", f.pool.cancelled, []string{"because it speaks worker protocol 3, and this release needs 4 or later"})
 		unittest.Equal(t, "the request waits for the next worker", outcome(ticket), "")
-		unittest.Equal(t, "workers", f.pool.submissions, 2)
+		unittest.Equal(t, "workers", f.pool.submitted(), 2)
 
 		reportAsOld(2, protocol.Version)
 		unittest.Contains(t, "with an old image", outcome(ticket), "needs 4 or later: upgrade gpupool")
-		unittest.Equal(t, "workers during the backoff", f.pool.submissions, 2)
+		unittest.Equal(t, "workers during the backoff", f.pool.submitted(), 2)
 		time.Sleep(unsupportedBackoff)
 		synctest.Wait()
-		unittest.Equal(t, "workers after it", f.pool.submissions, 3)
+		unittest.Equal(t, "workers after it", f.pool.submitted(), 3)
 	})
 }
 
