@@ -11,6 +11,8 @@ import (
 	"syscall"
 	"testing"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 	"github.com/gpupool/gpupool/internal/site/unittest"
 	"github.com/gpupool/gpupool/test/harness"
@@ -23,6 +25,13 @@ func serveAsRoot(t *testing.T, process string) sharedServer {
 	s := serveShared(t, process)
 	s.CreatesAccounts = true
 	return s
+}
+
+// hasPtrace reports whether this process may see the open files of other users' processes.
+func hasPtrace(t *testing.T) bool {
+	var sets [2]unix.CapUserData
+	harness.Must(t, unix.Capget(&unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}, &sets[0]))
+	return sets[0].Effective&(1<<unix.CAP_SYS_PTRACE) != 0
 }
 
 // submit starts a task in the background, and returns its ID.
@@ -168,7 +177,12 @@ func TestWhoReadsMetricsWithoutAToken(t *testing.T) {
 	s.serve(fmt.Sprintf("server: {socket: %s/socket}\nprocess: {work_dir: %[1]s/work, default_user: nobody, users: {models: bin}}\nauth: {users: {admins: sys}}", s.dir))
 	harness.Must(t, os.WriteFile(filepath.Join(s.dir, "scrape"), []byte(scrape), 0o644))
 	s.asUser(sync, "gpupool ps") // This makes it a tenant.
-	for uid, want := range map[uint32]string{0: open, daemon: open, sys: open, nobody: open, 63000: open, bin: closed, sync: closed, 52001: closed} {
+	// Some users may also run tasks. In a container, the server cannot tell which process holds their TCP connection.
+	outsideTasks := open
+	if !hasPtrace(t) {
+		outsideTasks = "401 200 "
+	}
+	for uid, want := range map[uint32]string{0: open, daemon: open, sys: outsideTasks, nobody: outsideTasks, 63000: open, bin: closed, sync: closed, 52001: closed} {
 		unittest.Equal(t, fmt.Sprint("UID ", uid), s.asUser(uid, scrape), want)
 	}
 	s.asUser(sys, "gpupool run true") // This makes it a tenant too.
