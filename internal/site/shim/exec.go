@@ -65,28 +65,45 @@ func (s *shim) exec(c *net.UnixConn, rest io.Reader, x runner.Exec) error {
 	p.close() // The caller now has its own copies.
 	select {
 	case exit := <-exited:
-		protocol.Respond(c, protocol.Response{Exit: &exit})
+		// A caller that disconnects closes the streams too, so this exit can be the first sign of it. In a container it
+		// is the runtime's exit, and a signal that kills the runtime leaves the command running.
+		runtimeKilled := s.inContainer() && exit.Signal != ""
+		if delivered := protocol.Respond(c, protocol.Response{Exit: &exit}); delivered && !runtimeKilled {
+			return nil
+		}
 	case <-disconnected(rest):
-		s.inLoop(func() { s.hangUp(p, syscall.SIGHUP) })
-		time.Sleep(hangUpGrace)
-		s.inLoop(func() { s.hangUp(p, syscall.SIGKILL) })
 	}
+	s.inLoop(func() { s.hangUp(p) })
+	time.Sleep(hangUpGrace)
+	s.inLoop(func() { s.killExec(p) })
 	return nil
 }
 
-// hangUp signals a command whose caller has disconnected. SIGHUP goes to all of its processes. SIGKILL goes only to its
-// process group, or in a container to its topmost processes, to spare those that it left running on purpose.
-func (s *shim) hangUp(p *execProcess, sig syscall.Signal) {
-	// Signal the process group first, and then the processes that carry the command's marker.
+// hangUp sends SIGHUP to all processes of a command: to its process group, and to those that carry its marker.
+func (s *shim) hangUp(p *execProcess) {
 	if s.execs[p.pid] != nil && !s.inContainer() { // Once it is reaped, its pid may be reused.
-		proc.Signal(sig, -p.pid)
+		proc.Signal(syscall.SIGHUP, -p.pid)
 	}
-	all := proc.WithEnv(execVariable, p.marker)
-	for _, pid := range all {
+	proc.Signal(syscall.SIGHUP, proc.WithEnv(execVariable, p.marker)...)
+}
+
+// killExec kills a command that has outlasted SIGHUP, with its process group. That spares what the command has left
+// running on purpose, as with nohup or tmux.
+func (s *shim) killExec(p *execProcess) {
+	if !s.inContainer() {
+		if s.execs[p.pid] != nil {
+			proc.Signal(syscall.SIGKILL, -p.pid)
+		}
+		return
+	}
+	// The command is a child of conmon, and leads a session. Its orphans have been adopted by the container's init.
+	marked := proc.WithEnv(execVariable, p.marker)
+	adopted := proc.ScanDescendants(s.containerInit())
+	for _, pid := range marked {
 		parent, _ := proc.Parent(pid)
-		isTopmost := proc.Alive(pid) && !slices.Contains(all, parent)
-		if sig != syscall.SIGKILL || (isTopmost && s.inContainer()) {
-			proc.Signal(sig, pid)
+		isTopmost := parent != 0 && !slices.Contains(marked, parent)
+		if isTopmost && !slices.Contains(adopted, pid) {
+			proc.Signal(syscall.SIGKILL, -pid)
 		}
 	}
 }

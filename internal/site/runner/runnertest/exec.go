@@ -2,8 +2,16 @@ package runnertest
 
 import (
 	"errors"
+	"fmt"
+	"io"
+	"os"
+	"runtime"
+	"strings"
+	"syscall"
 
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/site/hosttest"
+	"github.com/gpupool/gpupool/internal/site/proc"
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
@@ -56,4 +64,76 @@ func testExec(s *suite) {
 	if _, err := s.r.Exec(s.ctx, id, runner.Exec{Command: []string{"/bin/true"}}); !errors.Is(err, runner.ErrNotRunning) {
 		s.Errorf("exec in an exited member: %v", err)
 	}
+}
+
+// startScript runs a shell script in a member, and returns once the script has printed "up".
+func (s *suite) startScript(id runner.ID, terminal work.Terminal, script string) *runner.Session {
+	s.Helper()
+	p, err := s.r.Exec(s.ctx, id, runner.Exec{Terminal: terminal, Command: []string{"/bin/sh", "-c", script}})
+	s.must(err)
+	s.expectText(p.Out, "up")
+	return p
+}
+
+// A caller that goes away closes the command's output too. That kills a container's runtime, but not the command.
+func testExecLosesItsOutputFirst(s *suite) {
+	id := s.startSleeper(":")
+	for _, terminal := range []work.Terminal{{}, {Cols: 80, Rows: 24}} {
+		p := s.startScript(id, terminal, "echo $$ > "+s.path("pid")+"; printf up; while sleep 0.02; do echo; done")
+		command := s.awaitPID(id, "pid")
+		s.must(p.Out.(io.Closer).Close())
+		_, err := p.Wait()
+		s.must(err)
+		p.Close()
+		s.awaitGone(command)
+	}
+}
+
+// A supervisor that gets no CPU for a while learns of the caller's departure and of the command's exit at once.
+func testExecEndsWithItsCaller(s *suite) {
+	if runtime.GOOS != "linux" {
+		s.Skip("finding a command's processes needs /proc")
+	}
+	id := s.startSleeper(":")
+	supervisor := s.awaitPID(id, "ready")
+	for !strings.Contains(proc.Read(supervisor, "cmdline"), "__shim") {
+		if supervisor, _ = proc.Parent(supervisor); supervisor == 0 {
+			s.Fatal("the member has no supervisor")
+		}
+	}
+	for range 10 { // It may notice either first.
+		p := s.startScript(id, work.Terminal{}, "echo $$ > "+s.path("command")+
+			"; sh -c 'echo $$ > "+s.path("child")+"; printf up; while sleep 0.02; do :; done' & cat")
+		command, child := s.awaitPID(id, "command"), s.awaitPID(id, "child")
+		s.must(syscall.Kill(supervisor, syscall.SIGSTOP))
+		p.Close()
+		s.eventually("the command has exited", func() bool { return !proc.Alive(command) })
+		s.must(syscall.Kill(supervisor, syscall.SIGCONT))
+		s.awaitGone(child)
+	}
+}
+
+// What a command leaves running on purpose lives on, whether the command exits or is killed for ignoring SIGHUP.
+func testExecSparesDaemons(s *suite) {
+	hosttest.Long(s.T)
+	id := s.startSleeper(":")
+	daemon := func(name string) string { // It answers to the file "ask".
+		return fmt.Sprintf("(setsid sh -c 'echo > %[1]s.up; until [ -e %[2]s ]; do sleep 0.02; done; echo > %[1]s' >/dev/null 2>&1 &); ",
+			s.path(name), s.path("ask"))
+	}
+	p := s.startScript(id, work.Terminal{}, daemon("exited")+"printf up; kill $$")
+	s.awaitFile("exited.up")
+	_, err := p.Wait()
+	s.must(err)
+	p.Close()
+
+	p = s.startScript(id, work.Terminal{}, "trap '' HUP; "+daemon("killed")+"sleep 1000 & echo $! > "+s.path("child")+"; printf up; wait")
+	s.awaitFile("killed.up")
+	child := s.awaitPID(id, "child")
+	p.Close()
+	s.awaitGone(child)
+
+	s.must(os.WriteFile(s.path("ask"), nil, 0o600))
+	s.awaitFile("exited")
+	s.awaitFile("killed")
 }

@@ -84,6 +84,9 @@ func Run(t *testing.T, setUp func(t *testing.T) (open func() runner.Runner)) {
 		{"Terminal", testTerminal},
 		{"ForwardSignal", testForwardSignal},
 		{"Exec", testExec},
+		{"ExecLosesItsOutputFirst", testExecLosesItsOutputFirst},
+		{"ExecEndsWithItsCaller", testExecEndsWithItsCaller},
+		{"ExecSparesDaemons", testExecSparesDaemons},
 		{"Dial", testDial},
 		{"InputTakeover", testInputTakeover},
 	} {

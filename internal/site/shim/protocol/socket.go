@@ -138,11 +138,11 @@ func receivedFiles(rights []byte) (out []*os.File, err error) {
 	return out, nil
 }
 
-// Respond sends a response with descriptors. It ignores errors, which only mean that the server has gone.
-func Respond(c *net.UnixConn, resp Response, files ...*os.File) {
+// Respond sends a response with descriptors. It returns false if the server has disconnected.
+func Respond(c *net.UnixConn, resp Response, files ...*os.File) (delivered bool) {
 	b, err := json.Marshal(resp)
 	if err != nil {
-		return
+		return false
 	}
 	var fds []int
 	for _, f := range files {
@@ -152,7 +152,8 @@ func Respond(c *net.UnixConn, resp Response, files ...*os.File) {
 	if len(fds) > 0 {
 		rights = unix.UnixRights(fds...)
 	}
-	_, _, _ = c.WriteMsgUnix(append(b, '\n'), rights, nil)
+	_, _, err = c.WriteMsgUnix(append(b, '\n'), rights, nil)
+	return err == nil
 }
 
 // Resize sets the size of a terminal, which signals the programs on it. The server calls it for the
