@@ -87,8 +87,8 @@ func (s *shim) hangUp(p *execProcess) {
 	proc.Signal(syscall.SIGHUP, proc.WithEnv(execVariable, p.marker)...)
 }
 
-// killExec kills a command that has outlasted SIGHUP, with its process group. That spares what the command has left
-// running on purpose, as with nohup or tmux.
+// killExec kills a command that has outlasted SIGHUP, and outside a container its process group. Its other processes
+// are spared, because it may have left them running on purpose, as with nohup.
 func (s *shim) killExec(p *execProcess) {
 	if !s.inContainer() {
 		if s.execs[p.pid] != nil {
@@ -96,14 +96,14 @@ func (s *shim) killExec(p *execProcess) {
 		}
 		return
 	}
-	// The command is a child of conmon, and leads a session. Its orphans have been adopted by the container's init.
+	// The command is a child of conmon. Its orphans have been adopted by the container's init.
 	marked := proc.WithEnv(execVariable, p.marker)
 	adopted := proc.ScanDescendants(s.containerInit())
 	for _, pid := range marked {
 		parent, _ := proc.Parent(pid)
 		isTopmost := parent != 0 && !slices.Contains(marked, parent)
 		if isTopmost && !slices.Contains(adopted, pid) {
-			proc.Signal(syscall.SIGKILL, -pid)
+			proc.Signal(syscall.SIGKILL, pid)
 		}
 	}
 }
