@@ -207,7 +207,10 @@ func (r *Runner) Exec(ctx context.Context, id runner.ID, x runner.Exec) (*runner
 		In:  conn.Files[0],
 		Out: conn.Files[0],
 		Close: func() {
-			_ = conn.Close() // If the command still runs, the shim sends it SIGHUP.
+			// Unless it has delivered the exit, the shim sends SIGHUP. A child between fork and exec keeps the socket
+			// open after Close, so shut it down first.
+			_ = conn.CloseRead()
+			_ = conn.Close()
 			for _, f := range conn.Files {
 				_ = f.Close()
 			}
