@@ -101,11 +101,13 @@ func testExecEndsWithItsCaller(s *suite) {
 			s.Fatal("the member has no supervisor")
 		}
 	}
+	defer proc.Signal(syscall.SIGCONT, supervisor)
 	for range 10 { // It may notice either first.
 		p := s.startScript(id, work.Terminal{}, "echo $$ > "+s.path("command")+
-			"; sh -c 'echo $$ > "+s.path("child")+"; printf up; while sleep 0.02; do :; done' & cat")
+			"; sh -c 'echo $$ > "+s.path("child")+"; printf up; while sleep 0.02; do :; done' & read x")
 		command, child := s.awaitPID(id, "command"), s.awaitPID(id, "child")
 		s.must(syscall.Kill(supervisor, syscall.SIGSTOP))
+		s.write(p.In, "\n") // EOF may not come, because the supervisor may still hold the pipe.
 		p.Close()
 		s.eventually("the command has exited", func() bool { return !proc.Alive(command) })
 		s.must(syscall.Kill(supervisor, syscall.SIGCONT))
@@ -113,27 +115,38 @@ func testExecEndsWithItsCaller(s *suite) {
 	}
 }
 
-// What a command leaves running on purpose lives on, whether the command exits or is killed for ignoring SIGHUP.
+// What a command leaves running on purpose lives on, however the command ends.
 func testExecSparesDaemons(s *suite) {
 	hosttest.Long(s.T)
-	id := s.startSleeper(":")
-	daemon := func(name string) string { // It answers to the file "ask".
-		return fmt.Sprintf("(setsid sh -c 'echo > %[1]s.up; until [ -e %[2]s ]; do sleep 0.02; done; echo > %[1]s' >/dev/null 2>&1 &); ",
-			s.path(name), s.path("ask"))
+	if runtime.GOOS != "linux" {
+		s.Skip("it needs the command setsid")
 	}
-	p := s.startScript(id, work.Terminal{}, daemon("exited")+"printf up; kill $$")
-	s.awaitFile("exited.up")
+	id := s.startSleeper(":")
+	// launch runs a command that leaves a daemon behind. Once the file "ask" exists, that writes the file name.
+	launch := func(name, prefix, rest string) *runner.Session {
+		daemon := fmt.Sprintf("echo > %[1]s.up; until [ -e %[2]s ]; do sleep 0.1; done; echo > %[1]s", s.path(name), s.path("ask"))
+		p := s.startScript(id, work.Terminal{}, fmt.Sprintf("(%s sh -c '%s' >/dev/null 2>&1 &); %s", prefix, daemon, rest))
+		s.awaitFile(name + ".up")
+		return p
+	}
+	p := launch("exited", "", "printf up; kill $$")
 	_, err := p.Wait()
 	s.must(err)
 	p.Close()
 
-	p = s.startScript(id, work.Terminal{}, "trap '' HUP; "+daemon("killed")+"sleep 1000 & echo $! > "+s.path("child")+"; printf up; wait")
-	s.awaitFile("killed.up")
-	child := s.awaitPID(id, "child")
+	nohup := "trap '' HUP;"
+	launch("hung-up", nohup, "printf up; exec sleep 1000").Close()
+
+	if _, inContainer := s.r.(HostPIDs); !inContainer { // A plain process is killed with its group.
+		nohup += " setsid"
+	}
+	p = launch("killed", nohup, "trap '' HUP; echo $$ > "+s.path("command")+"; printf up; exec sleep 1000")
+	command := s.awaitPID(id, "command")
 	p.Close()
-	s.awaitGone(child)
+	s.awaitGone(command)
 
 	s.must(os.WriteFile(s.path("ask"), nil, 0o600))
-	s.awaitFile("exited")
-	s.awaitFile("killed")
+	for _, name := range []string{"exited", "hung-up", "killed"} {
+		s.awaitFile(name)
+	}
 }
