@@ -96,16 +96,15 @@ func (s *shim) killExec(p *execProcess) {
 		}
 		return
 	}
-	// The command is a child of conmon. Its orphans have been adopted by the container's init.
+	// The command is the topmost of its processes that the container's init has not adopted. Its death makes its
+	// children topmost, so read the parents first and the orphans after them, and signal last.
 	marked := proc.WithEnv(execVariable, p.marker)
-	adopted := proc.ScanDescendants(s.containerInit())
-	for _, pid := range marked {
+	topmost := slices.DeleteFunc(slices.Clone(marked), func(pid int) bool {
 		parent, _ := proc.Parent(pid)
-		isTopmost := parent != 0 && !slices.Contains(marked, parent)
-		if isTopmost && !slices.Contains(adopted, pid) {
-			proc.Signal(syscall.SIGKILL, pid)
-		}
-	}
+		return slices.Contains(marked, parent)
+	})
+	adopted := proc.ScanDescendants(s.containerInit())
+	proc.Signal(syscall.SIGKILL, slices.DeleteFunc(topmost, func(pid int) bool { return slices.Contains(adopted, pid) })...)
 }
 
 // startExec starts a command with the user, directory, environment and cgroup or container of the member's

@@ -207,8 +207,8 @@ func (r *Runner) Exec(ctx context.Context, id runner.ID, x runner.Exec) (*runner
 		In:  conn.Files[0],
 		Out: conn.Files[0],
 		Close: func() {
-			// Unless it has delivered the exit, the shim sends SIGHUP. A child between fork and exec keeps the socket
-			// open after Close, so shut it down first.
+			// The shim sends SIGHUP if the command still runs, or if it cannot deliver the exit. A child of the server
+			// keeps the socket open between fork and exec, so shut it down first.
 			_ = conn.CloseRead()
 			_ = conn.Close()
 			for _, f := range conn.Files {

@@ -107,6 +107,7 @@ func testExecEndsWithItsCaller(s *suite) {
 			"; sh -c 'echo $$ > "+s.path("child")+"; printf up; while sleep 0.02; do :; done' & read x")
 		command, child := s.awaitPID(id, "command"), s.awaitPID(id, "child")
 		s.must(syscall.Kill(supervisor, syscall.SIGSTOP))
+		s.eventually("the supervisor has stopped", func() bool { return proc.State(supervisor) == "T" })
 		s.write(p.In, "\n") // EOF may not come, because the supervisor may still hold the pipe.
 		p.Close()
 		s.eventually("the command has exited", func() bool { return !proc.Alive(command) })
@@ -115,38 +116,47 @@ func testExecEndsWithItsCaller(s *suite) {
 	}
 }
 
-// What a command leaves running on purpose lives on, however the command ends.
+// What a command leaves running on purpose lives on, whether the command exits, dies of SIGHUP or is killed.
 func testExecSparesDaemons(s *suite) {
 	hosttest.Long(s.T)
 	if runtime.GOOS != "linux" {
 		s.Skip("it needs the command setsid")
 	}
 	id := s.startSleeper(":")
-	// launch runs a command that leaves a daemon behind. Once the file "ask" exists, that writes the file name.
-	launch := func(name, prefix, rest string) *runner.Session {
-		daemon := fmt.Sprintf("echo > %[1]s.up; until [ -e %[2]s ]; do sleep 0.1; done; echo > %[1]s", s.path(name), s.path("ask"))
-		p := s.startScript(id, work.Terminal{}, fmt.Sprintf("(%s sh -c '%s' >/dev/null 2>&1 &); %s", prefix, daemon, rest))
-		s.awaitFile(name + ".up")
+	var daemons []string
+	// launch runs a command that starts several daemons. Each writes a file of its name once the file "ask" exists.
+	launch := func(ending, prefix, rest string) *runner.Session {
+		script, first := "", len(daemons)
+		for i := range 5 {
+			name := fmt.Sprint(ending, i)
+			daemons = append(daemons, name)
+			script += fmt.Sprintf("(%[1]s sh -c 'echo > %[2]s.up; until [ -e %[3]s ]; do sleep 0.5; done; echo > %[2]s') >/dev/null 2>&1 & ",
+				prefix, s.path(name), s.path("ask"))
+		}
+		p := s.startScript(id, work.Terminal{}, script+rest)
+		for _, name := range daemons[first:] {
+			s.awaitFile(name + ".up")
+		}
 		return p
 	}
-	p := launch("exited", "", "printf up; kill $$")
+	p := launch("exited", "exec", "printf up; kill $$")
 	_, err := p.Wait()
 	s.must(err)
 	p.Close()
 
-	nohup := "trap '' HUP;"
-	launch("hung-up", nohup, "printf up; exec sleep 1000").Close()
+	nohup := "trap '' HUP; exec"
+	launch("hung-up", nohup, "printf up; wait").Close()
 
 	if _, inContainer := s.r.(HostPIDs); !inContainer { // A plain process is killed with its group.
 		nohup += " setsid"
 	}
-	p = launch("killed", nohup, "trap '' HUP; echo $$ > "+s.path("command")+"; printf up; exec sleep 1000")
+	p = launch("killed", nohup, "trap '' HUP; echo $$ > "+s.path("command")+"; printf up; wait")
 	command := s.awaitPID(id, "command")
 	p.Close()
 	s.awaitGone(command)
 
 	s.must(os.WriteFile(s.path("ask"), nil, 0o600))
-	for _, name := range []string{"exited", "hung-up", "killed"} {
+	for _, name := range daemons {
 		s.awaitFile(name)
 	}
 }
