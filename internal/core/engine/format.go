@@ -84,7 +84,7 @@ func BookerOf(f Fact) string {
 //
 // Formats 1 and 2 both wrote version 1 in snapshots and no version in records, so the migrations
 // below recognise format 1 by its shape.
-const Format = 14
+const Format = 15
 
 // checkFormat refuses data that a newer release wrote.
 func checkFormat(what string, format int) error {
