@@ -54,7 +54,7 @@ func (r *run) writeConfig(excludedGPUs []string) error {
 	type object = map[string]any
 	text, err := json.Marshal(object{
 		"server":         object{"socket": filepath.Join(r.scratch, "socket"), "runner": "process"},
-		"nvidia":         object{"exclude": append([]string{}, excludedGPUs...)},
+		"nvidia":         object{"exclude": append([]string{}, excludedGPUs...), "keep_mig": true},
 		"process":        object{"work_dir": filepath.Join(r.scratch, "work")},
 		"prewarm_models": false, // A model that started by itself would take a GPU from doctor's other steps.
 	})
@@ -128,7 +128,6 @@ func (r *run) runDoctor(ctx context.Context) doctor.Result {
 			mib, _, err := hostmem.Available(os.DirFS("/"), os.Getpid())
 			return mib, err
 		},
-		KeepMIGMode:  true,
 		ModelTimeout: startTimeout,
 		Progress:     r.progress,
 	}

@@ -66,6 +66,7 @@ func nvidiaOptions(ctx context.Context, cfg config.Config, log *slog.Logger) (nv
 		Log:                  log,
 		Adopt:                c.Adopt,
 		Exclude:              c.Exclude,
+		KeepMIG:              c.KeepMIG,
 		Ignore:               c.Ignore,
 		DCGM:                 c.DCGM,
 		Lock:                 c.Lock,

@@ -40,7 +40,6 @@ type SmokeTest struct {
 	FreeRAM func() (mib int64, err error) // what a process of this machine may still use
 
 	// These are optional, and for a caller that runs a server of its own.
-	KeepMIGMode   bool              // leave out a step that would turn MIG on
 	NoFenceReason string            // why the server cannot fence tasks; a probe without a fence would open every GPU
 	ModelTimeout  time.Duration     // for all stages of the model's step; default 10 minutes
 	Progress      func(step string) // called before each step, and each stage of the model's

@@ -63,10 +63,6 @@ func (s *SmokeTest) checkFractions(ctx context.Context) (Result, error) {
 	if len(shared) > 0 {
 		return notTested("a fraction would be placed beside a running task").withFix(s.howToFreeAll(ctx, shared)...), nil
 	}
-	wouldTurnMIGOn := func(g apitype.GPU) bool { return g.Capabilities.MIGMode == "off" && g.Capabilities.MIGChange.Available }
-	if s.KeepMIGMode && slices.ContainsFunc(s.freeGPUs, wouldTurnMIGOn) {
-		return notTested("a fraction of this GPU is a MIG instance, and its MIG mode is to stay off"), nil
-	}
 	g := s.freeGPUs[0]
 	p, err := s.startProbe(ctx, g, "1/4", g.MemoryMiB*2/3)
 	if err != nil {

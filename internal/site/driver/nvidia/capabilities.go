@@ -27,6 +27,7 @@ const (
 
 const (
 	whyUnprivileged = "this user may not manage MIG (that needs root with CAP_SYS_ADMIN, or NVIDIA's mig/config capability)"
+	whyKept         = "nvidia.keep_mig is set"
 	whyStaticLayout = "its instances were not created by gpupool, which uses them as they are (--adopt removes them)"
 	whyWSL          = "WSL2 does not support it"
 )
@@ -76,6 +77,8 @@ func (d *Driver) migMode(c *card, now time.Time) (gpu.MIGMode, string) {
 	switch {
 	case d.unprivileged(c):
 		return mode, whyUnprivileged
+	case d.opts.KeepMIG:
+		return mode, whyKept
 	case c.staticLayout:
 		return mode, whyStaticLayout
 	case c.Model.MIGChangeNeedsReset:

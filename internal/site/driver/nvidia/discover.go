@@ -3,6 +3,7 @@ package nvidia
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"path/filepath"
 	"slices"
@@ -190,6 +191,9 @@ func sameGeometry(a, b gpu.Model) bool {
 
 // claimGPUs applies --exclude and --adopt, and reads the initial state of the usable GPUs.
 func (d *Driver) claimGPUs(ctx context.Context) error {
+	if d.opts.KeepMIG && len(d.opts.Adopt) > 0 {
+		return errors.New("--adopt and nvidia.adopt destroy MIG instances, which nvidia.keep_mig forbids: remove one of them")
+	}
 	for _, want := range slices.Concat(d.opts.Adopt, d.opts.Exclude) {
 		wasKnown := slices.ContainsFunc(d.host.Forgotten, func(id string) bool { return strings.EqualFold(id, want) })
 		if !wasKnown && !slices.ContainsFunc(d.gpus, func(c *card) bool { return c.matches(want) }) {

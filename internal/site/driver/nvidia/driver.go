@@ -28,6 +28,7 @@ type Options struct {
 	Host    string        // the name of this machine in the pool; default its host name
 	Adopt   []string      // GPUs, by index or UUID, whose idle foreign (not gpupool's) MIG instances are destroyed
 	Exclude []string      // GPUs to leave alone
+	KeepMIG bool          // change no GPU's MIG mode or instances
 	MPS     MPS
 	DCGM    string // URL of dcgm-exporter's metrics; "" = none
 	Lock    bool   // restrict a GPU's device nodes to root and its holders; see deviceacl.go

@@ -86,6 +86,9 @@ func (d *Driver) tearDown(ctx context.Context, r *partRecord) error {
 		}
 	}
 
+	if d.opts.KeepMIG { // An instance from before that setting joins the static layout.
+		return nil
+	}
 	// A static instance was not created by gpupool, so it is not destroyed.
 	for i := range slices.Backward(r.Slices) {
 		slice := &r.Slices[i]

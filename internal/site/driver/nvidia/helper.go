@@ -12,6 +12,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/gpupool/gpupool/internal/site/driver"
 	"github.com/gpupool/gpupool/internal/site/driver/nvidia/protocol"
 	"github.com/gpupool/gpupool/internal/site/proc"
 )
@@ -56,6 +57,10 @@ const (
 
 // call implements nvmlClient. A read-only call is retried once if the helper died, unless this call hung it.
 func (h *helper) call(ctx context.Context, r protocol.Request) (protocol.Response, error) {
+	// The scheduler plans no such call, but a plan from before the setting may be resumed.
+	if h.opts.KeepMIG && protocol.Mutates(r.Op) {
+		return protocol.Response{}, driver.ErrMode.Errorf("MIG stays as it is on GPU %s, because %s", r.GPU, whyKept)
+	}
 	for retried := false; ; retried = true {
 		s, err := h.session(ctx)
 		if err != nil {

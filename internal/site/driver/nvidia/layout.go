@@ -16,7 +16,7 @@ import (
 
 // usesStaticLayout reports whether a GPU in MIG mode is limited to its existing instances. d.mu is held.
 func (d *Driver) usesStaticLayout(c *card) bool {
-	return c.staticLayout || d.unprivileged(c) || !c.Model.HasMIG()
+	return c.staticLayout || d.opts.KeepMIG || d.unprivileged(c) || !c.Model.HasMIG()
 }
 
 // layout lists the usable instances, as of the last query. d.mu is held.
@@ -108,7 +108,7 @@ func (plan *gpuPlan) claimStaticInstance(p *sliceRecord) error {
 	}
 	g := &plan.state.GIs[i]
 	switch {
-	case slices.Contains(plan.claimedStaticGIs, g.ID):
+	case slices.Contains(plan.claimedGIs, g.ID):
 		return driver.ErrOverlap.Errorf("instance %s at %d of GPU %s belongs to another task", p.Profile, p.Start, p.GPUID)
 	case len(g.Procs) > 0:
 		return driver.ErrInUse.Errorf("instance %s of GPU %s is used by processes that gpupool did not start (%s): end them",
@@ -116,7 +116,7 @@ func (plan *gpuPlan) claimStaticInstance(p *sliceRecord) error {
 	}
 
 	// Claim it, and record the IDs of its GPU instance (GI) and compute instance (CI).
-	plan.claimedStaticGIs = append(plan.claimedStaticGIs, g.ID)
+	plan.claimedGIs = append(plan.claimedGIs, g.ID)
 	p.GIKnown = true
 	p.GI = g.ID
 	p.CI = g.CIs[0].ID

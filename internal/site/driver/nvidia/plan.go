@@ -27,7 +27,7 @@ type gpuPlan struct {
 	planned     []gpu.MIGInstance      // this part's instances
 	existing    []protocol.GPUInstance // all other instances, including those that gpupool did not create
 
-	claimedStaticGIs []int // IDs of the static instances (not created by gpupool; see layout.go) that tasks hold
+	claimedGIs []int // IDs of the instances that tasks hold
 }
 
 // newGPUPlans queries the GPUs of a part and returns their plans by UUID. The owner's current slices count as free.
@@ -91,9 +91,7 @@ func (plan *gpuPlan) addExisting(p *sliceRecord) {
 	case gpu.ModeShared:
 		plan.addShare(p.Slice.Slice)
 	case gpu.ModeMIG, gpu.ModeFree: // Instances are counted from NVML's state.
-		if p.StaticInstance {
-			plan.claimedStaticGIs = append(plan.claimedStaticGIs, p.GI)
-		}
+		plan.claimedGIs = append(plan.claimedGIs, p.GI)
 	}
 }
 
