@@ -35,8 +35,12 @@ func TestKeepMIGMakesNoChangingCall(t *testing.T) {
 	d := m.open(o)
 	defer forbidChanges(m, d)()
 
+	inv, err := d.Observe(t.Context())
+	if err != nil || len(inv.Verdicts) != 1 || inv.Verdicts[0].GPUID != d.gpuID(2) {
+		t.Fatalf("want only the GPU without instances cordoned, got %+v, %v", inv.Verdicts, err)
+	}
 	for i, want := range []gpu.MIGMode{gpu.MIGOff, gpu.MIGOn, gpu.MIGOn} {
-		if can := observed(t, d)[i].Capabilities; can.MIG != want || can.NoMIGChangeReason != whyKept {
+		if can := inv.Hosts[0].GPUs[i].Capabilities; can.MIG != want || can.NoMIGChangeReason != whyKept {
 			t.Errorf("GPU %d: got %+v", i, can)
 		}
 	}
