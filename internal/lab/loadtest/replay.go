@@ -28,6 +28,10 @@ type ReplayOptions struct {
 	Duration time.Duration
 	Seed     uint64
 	Progress func(done, total int)
+
+	// Send, if set, replaces the chat of random words with a request of the caller's, of so many tokens. Its latencies
+	// count from due.
+	Send func(ctx context.Context, m apitype.Model, prompt, output int, due time.Time) (slo.Stream, error)
 }
 
 // ReplayResult compares a server's measured results with the simulator's prediction.
@@ -65,7 +69,13 @@ func Replay(ctx context.Context, api ReplayAPI, o ReplayOptions) (*ReplayResult,
 	if err := calibrateTraffic(ctx, api, t, models); err != nil {
 		return nil, err
 	}
-	if err := r.play(ctx, api, t, models, o.Progress); err != nil {
+	if o.Send == nil {
+		o.Send = func(ctx context.Context, m apitype.Model, prompt, output int, due time.Time) (slo.Stream, error) {
+			s, err := sendChat(ctx, api, m, prompt, output, due)
+			return s.stream, err
+		}
+	}
+	if err := r.play(ctx, t, models, o); err != nil {
 		return nil, err
 	}
 	list, err := api.ModelList(ctx)
@@ -192,7 +202,7 @@ func calibrateTraffic(ctx context.Context, api ModelAPI, t *serving.Traffic, mod
 // count in the warm-up too, as in the benchmark.
 //
 // Each request is sent at its scheduled time. Latencies count from that time even if the client sends late.
-func (r *ReplayResult) play(ctx context.Context, api ModelAPI, t *serving.Traffic, models []apitype.Model, progress func(done, total int)) error {
+func (r *ReplayResult) play(ctx context.Context, t *serving.Traffic, models []apitype.Model, o ReplayOptions) error {
 	var wg sync.WaitGroup
 	var mu sync.Mutex
 	var tally slo.Tally
@@ -213,15 +223,15 @@ func (r *ReplayResult) play(ctx context.Context, api ModelAPI, t *serving.Traffi
 			return ctx.Err()
 		}
 		wg.Go(func() {
-			s, err := sendChat(ctx, api, models[request.Model], request.Prompt, request.Output, due)
+			stream, err := o.Send(ctx, models[request.Model], request.Prompt, request.Output, due)
 			mu.Lock()
 			defer mu.Unlock()
 			if i >= warmUp || err != nil {
-				tally.Add(&s.stream, err == nil)
+				tally.Add(&stream, err == nil)
 			}
 			firstError = cmp.Or(firstError, err)
 		})
-		progress(i+1, len(requests))
+		o.Progress(i+1, len(requests))
 	}
 	wg.Wait()
 

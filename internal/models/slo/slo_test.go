@@ -66,7 +66,7 @@ func TestSummary(t *testing.T) {
 	for range 20 {
 		tally.Add(&Stream{}, false)
 	}
-	want := Summary{Requests: 120, Failed: 20, Good: 0.75, TTFT: Percentiles{50, 99}, LongestGap: Percentiles{0.5, 0.5}, Total: Percentiles{51, 100}}
+	want := Summary{Requests: 120, Failed: 20, Good: 0.75, TTFT: Percentiles{50, 90, 99}, LongestGap: Percentiles{0.5, 0.5, 0.5}, Total: Percentiles{51, 91, 100}}
 	if got := tally.Summary(); got != want {
 		t.Errorf("got %+v, want %+v", got, want)
 	}

@@ -19,6 +19,7 @@ type Summary struct {
 // Percentiles are in seconds.
 type Percentiles struct {
 	P50 float64 `json:"p50"`
+	P90 float64 `json:"p90"`
 	P99 float64 `json:"p99"`
 }
 
@@ -83,5 +84,5 @@ func percentiles(all []time.Duration) Percentiles {
 	}
 	slices.Sort(all)
 	last := len(all) - 1
-	return Percentiles{all[last/2].Seconds(), all[last*99/100].Seconds()}
+	return Percentiles{all[last/2].Seconds(), all[last*9/10].Seconds(), all[last*99/100].Seconds()}
 }
