@@ -42,7 +42,7 @@ demo: build ## serve real models and queue real processes on fake GPUs
 	@./scripts/demo.sh
 
 .PHONY: report
-report: ## test gpupool on this machine's free GPUs, and write a report to send to us (20-40 min)
+report: ## test gpupool on this machine's free GPUs, and write a report to send to us (30-50 min)
 	@./scripts/hardware-report.sh --run
 
 .PHONY: test

@@ -42,7 +42,7 @@ test_machine() {
   cd "$(dirname "$0")/.."
   file=$PWD/gpupool-report.txt
   cat <<'END'
-This tests gpupool on the GPUs that nobody is using, and writes one file. It takes 20 to 40 minutes.
+This tests gpupool on the GPUs that nobody is using, and writes one file. It takes 30 to 50 minutes.
 It builds gpupool (250 MB of Go modules), and checks the driver, Python and the disk. If they will do,
 it downloads vLLM (4 GB) and a public model (up to 16 GB) into bin/report, unless you have them.
 END

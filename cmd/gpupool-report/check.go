@@ -56,6 +56,8 @@ func (r *run) check(ctx context.Context) doctor.Result {
 	if err != nil {
 		return failure("reading the free RAM", err)
 	}
+	r.ramMiB = ramMiB
+	_ = os.RemoveAll(r.madeDir()) // A run that crashed has left it.
 	if r.candidates = modelsFor(usableMiB(r.gpus[0]), ramMiB); r.candidates == nil {
 		return refusal(fmt.Sprintf("no model fits into the %d MiB of this GPU beside a sleeping copy", usableMiB(r.gpus[0])),
 			"# run make report on a GPU with 8 GB or more")
@@ -102,7 +104,7 @@ func (r *run) plan(ramMiB int64, freeGB float64) doctor.Result {
 		downloads = []string{"nothing"}
 	}
 	r.say("it will use %s, and download %s into %s", describeGPUs(r.gpus), strings.Join(downloads, " and "), r.dir)
-	r.say("the tests then take about 15 minutes; Ctrl-C stops them, and still writes the report")
+	r.say("the tests then take about 25 minutes; Ctrl-C stops them, and still writes the report")
 	return said(doctor.OK, "%s of %d, with driver %s and %d GiB of free RAM",
 		describeGPUs(r.gpus), len(r.report.GPUs), r.report.Driver, max(ramMiB, 0)>>10)
 }

@@ -14,6 +14,8 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/cli/doctor"
+	"github.com/gpupool/gpupool/internal/fsutil"
+	"github.com/gpupool/gpupool/internal/lab/copier"
 	"github.com/gpupool/gpupool/internal/models/cost"
 	"github.com/gpupool/gpupool/internal/models/engine"
 	"github.com/gpupool/gpupool/internal/models/hub"
@@ -28,21 +30,29 @@ type publicModel struct {
 	id                               string
 	weightsMiB                       int64
 	layers, heads, kvHeads, headSize int64
+
+	// These are set for the models that can be made without a download.
+	hidden, intermediate int64
+	isTied               bool // its embeddings are its output layer too
 }
 
 // publicModels are under the Apache licence. The largest comes first, and is the one whose published times the simulator uses.
 var publicModels = []publicModel{
-	{"Qwen/Qwen3-8B", 15623, 36, 32, 8, 128},
-	{"Qwen/Qwen3-4B", 7672, 36, 32, 8, 128},
-	{"Qwen/Qwen3-1.7B", 3876, 28, 16, 8, 128},
-	{"Qwen/Qwen3-0.6B", 1434, 28, 16, 8, 128},
-	{"HuggingFaceTB/SmolLM2-135M-Instruct", 257, 30, 9, 3, 64},
+	{"Qwen/Qwen3-8B", 15623, 36, 32, 8, 128, 4096, 12288, false},
+	{"Qwen/Qwen3-4B", 7672, 36, 32, 8, 128, 2560, 9728, true},
+	{"Qwen/Qwen3-1.7B", 3876, 28, 16, 8, 128, 2048, 6144, true},
+	{"Qwen/Qwen3-0.6B", 1434, 28, 16, 8, 128, 1024, 3072, true},
+	{"HuggingFaceTB/SmolLM2-135M-Instruct", 257, 30, 9, 3, 64, 0, 0, true},
 }
 
 // name has no slash, which the file would mask as a path.
 func (m publicModel) name() string { return path.Base(m.id) }
 
 func (m publicModel) gb() float64 { return float64(m.weightsMiB<<20) / 1e9 }
+
+func (m publicModel) shape() copier.Shape {
+	return copier.Shape{Layers: int(m.layers), Heads: int(m.heads), Hidden: int(m.hidden), Intermediate: int(m.intermediate), Vocabulary: 151936, IsTied: m.isTied}
+}
 
 func (m publicModel) memory() cost.Model {
 	const keyAndValue, bytesEach = 2, 2
@@ -52,13 +62,15 @@ func (m publicModel) memory() cost.Model {
 	}
 }
 
-// modelsFor returns the models that fit a GPU beside a sleeping copy, and of which two copies can sleep in RAM, with a tenth
-// of it to spare. The smallest is always worth a try, because an engine's processes may take less than is assumed.
+// ramForTwo returns the RAM in which two copies can sleep, with a tenth of it to spare.
+func ramForTwo(size cost.Model) int64 { return 2 * (size.ProcessMiB() + size.WeightsMiB) * 10 / 9 }
+
+// modelsFor returns the models that fit a GPU beside a sleeping copy, and of which two copies can sleep in RAM. The smallest
+// is always worth a try, because an engine's processes may take less than is assumed.
 func modelsFor(gpuMiB, ramMiB int64) (fitting []publicModel) {
 	for i, m := range publicModels {
 		size := m.memory()
-		bothSleep := 2*(size.ProcessMiB()+size.WeightsMiB) <= ramMiB*9/10
-		if size.Fits(gpuMiB-size.AsleepMiB()) && (bothSleep || i == len(publicModels)-1) {
+		if size.Fits(gpuMiB-size.AsleepMiB()) && (ramForTwo(size) <= ramMiB || i == len(publicModels)-1) {
 			fitting = append(fitting, m)
 		}
 	}
@@ -82,7 +94,7 @@ func (r *run) findCached(m publicModel) string {
 }
 
 // download gets the best model that can be had. A mirror of the hub may lack some, and a machine without a network may
-// have a smaller one.
+// have a smaller one. If there is none, it makes one.
 func (r *run) download(ctx context.Context) doctor.Result {
 	began := time.Now()
 	var firstErr, err error
@@ -106,7 +118,45 @@ func (r *run) download(ctx context.Context) doctor.Result {
 		}
 		return result
 	}
-	return failure("downloading "+r.candidates[0].name(), errors.Join(firstErr, ctx.Err()))
+	if ctx.Err() != nil {
+		return failure("downloading "+r.candidates[0].name(), ctx.Err())
+	}
+	return r.makeModel(ctx)
+}
+
+func (r *run) madeDir() string { return filepath.Join(r.dir, "made") }
+
+// makeModel writes a model of the best candidate's shape that the disk has room for now.
+func (r *run) makeModel(ctx context.Context) doctor.Result {
+	began, freeGB := time.Now(), float64(fsutil.FreeBytes(r.dir))/1e9
+	m, refused := r.chooseShape(freeGB)
+	if refused.Level != "" {
+		return refused
+	}
+	r.say("  making a model of %s's shape instead", m.name())
+	r.model, r.modelDir = m, r.madeDir()
+	if err := copier.Write(ctx, r.modelDir, m.shape(), engine.CopyWords()); err != nil {
+		return failure("making a model", err)
+	}
+	return said(doctor.OK, "no model could be downloaded, so one of %s's shape was made in %.0f s; its weights are random, but it copies text",
+		m.name(), time.Since(began).Seconds())
+}
+
+func (r *run) chooseShape(freeGB float64) (publicModel, doctor.Result) {
+	var least publicModel
+	for _, m := range publicModels {
+		if m.hidden == 0 {
+			continue
+		}
+		if least = m; slices.Contains(r.candidates, m) && m.gb()+cachesGB <= freeGB {
+			return m, doctor.Result{}
+		}
+	}
+	size := least.memory()
+	return publicModel{}, refusal(fmt.Sprintf("no model could be downloaded, and the smallest that can be made needs %.1f GB of disk, %.1f GiB of RAM "+
+		"and %.1f GiB of the GPU; %.1f GB, %.1f GiB and %.1f GiB are free", least.gb()+cachesGB, float64(ramForTwo(size))/1024,
+		float64(size.BaseMiB()+size.RequiredKVMiB()+size.AsleepMiB())/1024, freeGB, float64(r.ramMiB)/1024, float64(usableMiB(r.gpus[0]))/1024),
+		"# free what is short, or copy "+publicModels[len(publicModels)-1].id+" into your Hugging Face cache")
 }
 
 func (r *run) fetch(ctx context.Context, m publicModel) (string, error) {

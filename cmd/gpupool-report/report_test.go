@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/cli/doctor"
 	"github.com/gpupool/gpupool/internal/core/gpu"
 	"github.com/gpupool/gpupool/internal/models/engine"
@@ -187,4 +188,51 @@ func TestTestedVLLMIsThatOfTheTests(t *testing.T) {
 func TestCommandForARunningServer(t *testing.T) {
 	got := commandsFor([]string{"gpupool", "serve", "--config=/etc/it's.yaml"}, []string{"GPUPOOL_DATA=/workspace"}, os.Geteuid())
 	unittest.Equal(t, "command", got[0], doctorCommand+` --data '/workspace' --config '/etc/it'\''s.yaml'`)
+}
+
+func TestShapeOfAMadeModel(t *testing.T) {
+	for _, c := range []struct {
+		ramGiB int64
+		freeGB float64
+		want   string
+	}{
+		{100, 100, "Qwen3-8B"},
+		{100, 12, "Qwen3-4B"},
+		{20, 100, "Qwen3-1.7B"},
+		{100, 3, "needs 3.5 GB of disk, 12.0 GiB of RAM and 7.8 GiB of the GPU; 3.0 GB, 100.0 GiB and 80.0 GiB are free"},
+		{9, 100, "12.0 GiB of RAM and 7.8 GiB of the GPU; 100.0 GB, 9.0 GiB and"},
+	} {
+		r := &run{gpus: []nvidia.ProbedGPU{{Model: gpu.Model{MemoryMiB: 80 << 10}}}, ramMiB: c.ramGiB << 10, candidates: modelsFor(80<<10, c.ramGiB<<10)}
+		m, refused := r.chooseShape(c.freeGB)
+		unittest.Contains(t, fmt.Sprint(c), m.id+refused.Text, c.want)
+	}
+}
+
+func TestCrowd(t *testing.T) {
+	size := publicModels[0].memory()
+	for _, c := range []struct {
+		gpuMiB, ramGiB, asleepMiB int64
+		copies, awake             int
+	}{
+		{79000, 900, 0, 8, 2},
+		{140000, 120, 0, 5, 2},
+		{140000, 120, 17000, 6, 2},
+		{23900, 900, 0, 2, 1},
+	} {
+		got := planCrowd(size, apitype.ModelGPU{CapacityMiB: c.gpuMiB, HostCapacityMiB: c.ramGiB << 10}, c.asleepMiB)
+		unittest.Equal(t, fmt.Sprint(c), fmt.Sprint(got.copies, got.awake), fmt.Sprint(c.copies, c.awake))
+		unittest.Equal(t, "one more would not fit awake", int64(got.awake+1)*got.awakeMiB > c.gpuMiB, true)
+		unittest.Equal(t, "all fit", int64(got.awake)*got.awakeMiB+int64(got.copies-got.awake)*size.AsleepMiB() <= c.gpuMiB, true)
+	}
+}
+
+func TestLongerPromptHasTheSameAnswer(t *testing.T) {
+	task := engine.DrawCopyTasks()[0]
+	unittest.Equal(t, "a short one", task.PromptOf(1), task.Prompt)
+	long := task.PromptOf(1000)
+	tokens := len(strings.Fields(long)) + strings.Count(long, "\n")
+	unittest.Equal(t, "about 1,000 tokens", tokens > 980 && tokens < 1020, true)
+	cycle, _, _ := strings.Cut(long, "\n")
+	next := strings.Repeat(cycle+"\n", 40)[len(long):]
+	unittest.Equal(t, "right bytes", task.RightBytes(next), len(next))
 }

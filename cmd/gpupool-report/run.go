@@ -40,11 +40,14 @@ type run struct {
 	gpus       []nvidia.ProbedGPU // that it may use, the largest first
 	vllm       string             // the engine's program; "" until it is installed
 	python     string             // with which to install it
+	ramMiB     int64              // free at the start
 	candidates []publicModel      // best first
 	model      publicModel
 	modelDir   string
 	fetched    atomic.Int64 // bytes of the model so far
 	server     *server
+	lists      []controlledList // with which answers are judged; nil until run-turns has its control
+	asleepMiB  int64            // the RAM of a copy that has slept in RAM; 0 if none has
 }
 
 // stage is a part of the run. Its result has no level if it has recorded results of its own instead.
@@ -64,6 +67,7 @@ func (r *run) stages() []stage {
 		{"run-copies", "starting two copies of the model on one GPU", r.startCopies, true},
 		{"run-speed", "timing tokens", r.measureSpeed, false},
 		{"run-turns", "having the copies take turns", r.takeTurns, false},
+		{"run-headline", "serving many copies under the benchmark's load", r.runHeadline, false},
 	}
 }
 
@@ -86,7 +90,7 @@ func (r *run) all(ctx context.Context) (passed bool, _ error) {
 			if result := r.runStage(ctx, s); s.isNeeded && result.Level != doctor.OK {
 				blocker = s.name
 			}
-		case i < len(stages)-1: // One line is enough to say that the main job was not tried.
+		case i < len(stages)-2: // It is enough to say that the two main jobs were not tried.
 		case ctx.Err() != nil:
 			r.report.AddStep(s.name, notTested("the run was interrupted"))
 		default:

@@ -42,6 +42,7 @@ type server struct {
 	api    *client.Client
 	socket string
 	token  string
+	models []string // that have been added
 
 	hadCgroup bool     // the tasks' parent cgroup was there before
 	mpsDirs   []string // likewise
@@ -95,7 +96,8 @@ func (r *run) serve(ctx context.Context) doctor.Result {
 
 // addModel adds a copy as the README does. A variable of its own keeps it from sharing an engine with the other, as
 // fine-tunes do. A flag would do that too, but most flags turn off the copy-once sleep.
-func (r *run) addModel(ctx context.Context, name string) error {
+func (r *run) addModel(ctx context.Context, name string, engineFlags ...string) error {
+	r.server.models = append(r.server.models, name)
 	home, ownHome := os.Getenv("HOME"), filepath.Join(r.dir, "home")
 	if err := os.MkdirAll(ownHome, 0o750); err != nil {
 		return err
@@ -109,7 +111,7 @@ func (r *run) addModel(ctx context.Context, name string) error {
 	for _, entry := range env {
 		args = append(args, "--env", entry)
 	}
-	args = append(args, "--", "--max-model-len", strconv.Itoa(contextTokens))
+	args = slices.Concat(args, []string{"--", "--max-model-len", strconv.Itoa(contextTokens)}, engineFlags)
 	cmd := exec.CommandContext(ctx, r.gpupool, args...) //nolint:gosec // The caller has named the binary.
 	cmd.Env = slices.Concat(os.Environ(), r.server.Env,
 		[]string{"GPUPOOL_SERVER=" + r.server.socket, "GPUPOOL_TOKEN=" + r.server.token, "PATH=" + filepath.Dir(r.vllm) + ":" + os.Getenv("PATH")})
@@ -187,7 +189,7 @@ func (r *run) cleanUp(ctx context.Context) {
 	if s != nil && s.api != nil {
 		ctx, cancel := context.WithTimeout(ctx, time.Minute)
 		defer cancel()
-		for _, name := range []string{first, second} {
+		for _, name := range s.models {
 			r.keepLog(ctx, name)
 			_, _ = s.api.ForceUnloadModel(ctx, name)
 			_ = s.api.DeleteModel(ctx, name)
@@ -205,6 +207,7 @@ func (r *run) cleanUp(ctx context.Context) {
 	if r.scratch != "" {
 		_ = os.RemoveAll(r.scratch)
 	}
+	_ = os.RemoveAll(r.madeDir()) // It is large, and made in seconds.
 }
 
 func (r *run) keepLog(ctx context.Context, model string) {

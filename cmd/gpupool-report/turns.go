@@ -30,6 +30,11 @@ const (
 	turnsVariable = "GPUPOOL_TEST_REPORT_TURNS"
 )
 
+func loadTime(usual time.Duration) time.Duration {
+	duration, _ := time.ParseDuration(os.Getenv(turnsVariable)) // It is 0 unless a test sets it.
+	return cmp.Or(duration, usual)
+}
+
 const (
 	// A long answer outlasts the other copy's TTFT limit, so that a swap has to pause it.
 	longAnswerTime             = 2 * ttftLimit
@@ -115,6 +120,7 @@ type tally struct {
 	judged, damaged, fromItsStart int
 	wakes, coldStarts, paused     int
 
+	mayNotPause   bool // the load is too light to force a pause
 	firstError    error
 	engineFailure string
 }
@@ -149,6 +155,7 @@ func (r *run) takeTurns(ctx context.Context) doctor.Result {
 	if err != nil {
 		return failure("the control before the swaps", err)
 	}
+	r.lists = lists
 	for name, other := range map[string]string{first: second, second: first} { // Small copies would both stay awake.
 		update := apitype.ModelUpdate{Fields: []string{"unloads"}, Spec: apitype.ModelSpec{Name: name, Unloads: []string{other}}}
 		if _, err := s.api.UpdateModel(ctx, name, update); err != nil {
@@ -161,16 +168,16 @@ func (r *run) takeTurns(ctx context.Context) doctor.Result {
 			_, _ = s.api.UnloadModel(ctx, first)
 		}
 	}
-	duration, _ := time.ParseDuration(os.Getenv(turnsVariable)) // It is 0 unless a test sets it.
 	began := time.Now()
-	t := s.sendRequests(ctx, cmp.Or(duration, turnsTime), lists, longTokens)
-	if err := s.countSwaps(context.WithoutCancel(ctx), began, &t); err != nil {
-		t.engineFailure = "the server does not answer: " + err.Error()
-	}
+	t := s.sendRequests(ctx, loadTime(turnsTime), lists, longTokens)
+	s.countSwaps(context.WithoutCancel(ctx), began, &t)
 	result := t.result(time.Since(began))
 	if ctx.Err() != nil {
 		result.Text += "; it was interrupted"
 		return result
+	}
+	if e := s.engineOf(ctx, second); t.wakes > 0 && !e.OnDisk && e.HostMiB-e.OffloadMiB > r.model.weightsMiB/2 {
+		r.asleepMiB = e.HostMiB - e.OffloadMiB
 	}
 	if result.Level != doctor.Fail {
 		r.measureHostCache(ctx, second)
@@ -207,7 +214,7 @@ func (s *server) sendRequests(ctx context.Context, duration time.Duration, lists
 }
 
 // countSwaps adds what the server has recorded since a time.
-func (s *server) countSwaps(ctx context.Context, since time.Time, t *tally) error {
+func (s *server) countSwaps(ctx context.Context, since time.Time, t *tally) {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
 	activity, err := s.activity(ctx)
@@ -225,7 +232,7 @@ func (s *server) countSwaps(ctx context.Context, since time.Time, t *tally) erro
 			t.paused++
 		}
 	}
-	for _, name := range []string{first, second} {
+	for _, name := range s.models {
 		m, modelErr := s.api.Model(ctx, name)
 		err = cmp.Or(err, modelErr)
 		for _, change := range m.Transitions {
@@ -234,7 +241,9 @@ func (s *server) countSwaps(ctx context.Context, since time.Time, t *tally) erro
 			}
 		}
 	}
-	return err
+	if err != nil {
+		t.engineFailure = "the server does not answer: " + err.Error()
+	}
 }
 
 func (s *server) activity(ctx context.Context) (activity apitype.ModelActivity, _ error) {
@@ -281,7 +290,7 @@ func (t *tally) result(took time.Duration) doctor.Result {
 	switch {
 	case t.wakes == 0 && t.coldStarts > 0:
 		note(doctor.Warn, "no engine slept and woke, so sleeps and pauses are not tested")
-	case t.wakes > 0 && t.paused == 0:
+	case t.wakes > 0 && t.paused == 0 && !t.mayNotPause:
 		note(doctor.Warn, "no answer was paused, so pauses are not tested")
 	}
 	if t.judged == 0 && t.requests > t.failed {

@@ -19,6 +19,16 @@ func DrawCopyTasks() (tasks []CopyTask) {
 	return tasks
 }
 
+// PromptOf returns a prompt with the same continuation, and about so many tokens, but no fewer than Prompt has.
+func (t CopyTask) PromptOf(tokens int) string {
+	const cycleTokens = listWords + 1
+	cycles := (tokens - cueWords + cycleTokens/2) / cycleTokens
+	return strings.Repeat(t.Prompt[:len(t.cycle)], max(cycles-3, 0)) + t.Prompt
+}
+
+// CopyWords returns the words of which the lists are made.
+func CopyWords() []string { return strings.Fields(trialWords) }
+
 // RightBytes returns the length of the beginning of an answer that is a right copy.
 func (t CopyTask) RightBytes(answer string) int {
 	for i := range len(answer) {

@@ -92,8 +92,9 @@ func TestMakeReport(t *testing.T) {
 		want        []string
 	}{
 		"healthy": {oneBusy, "", 0, []string{
-			"no step failed", "run-fractions not tested", "run-fence not tested", "on 2 of 3 GPUs", `ok run-model`, `started on GPU 1`, `prefill-6k [\d.]+ ms [\d.]+ ms`,
+			"no step failed", "ok run-fractions", "run-fence not tested", "on 2 of 3 GPUs", `ok run-model`, `started on GPU 1`, `prefill-6k [\d.]+ ms [\d.]+ ms`,
 			`0 damaged \(of [1-9]\d* judged\), 0 failed; swaps: [1-9]\d* by a wake`,
+			`run-headline .* 0 damaged \(of [1-9]\d* judged\), 0 failed; .*copies, 2 awake at a time`, `headline-good [\d.]+ % of \d+ [\d.]+ % of`,
 		}},
 		"desktop":    {"gpu 1 RTX-4090\nprocess 4242 0 - - 1400 3 graphics", "", 0, []string{"ok run-model", "sleep-kind copy-once", `swaps: [1-9]\d* by a wake`}},
 		"start":      {"gpu 1 L40S", "STANDIN_FAULT=start", 1, []string{"ok run-kernel", "start failed .*no kernel image", "run-turns not tested"}},
