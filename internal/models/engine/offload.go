@@ -3,6 +3,7 @@ package engine
 import (
 	"cmp"
 	"context"
+	_ "embed" // gpupool_offload.py
 	"fmt"
 	"regexp"
 	"slices"
@@ -16,6 +17,9 @@ import (
 //
 // The Python files that comments cite here are in the source of vLLM 0.36.
 
+//go:embed gpupool_offload.py
+var offloadSource string
+
 const (
 	vllmConnector = "--kv-transfer-config"
 
@@ -27,6 +31,7 @@ const (
 	//   - Blocks whose asynchronous load fails are recomputed, so that their request does not fail. A synchronous load
 	//     that cannot be submitted ends the engine instead (start_kv_transfers in offloading/worker.py).
 	vllmOffloadConfig = `{"kv_connector":"OffloadingConnector","kv_role":"kv_both","kv_load_failure_policy":"recompute",` +
+		`"kv_connector_module_path":"gpupool_offload",` +
 		`"kv_connector_extra_config":{"cpu_bytes_to_use":%[1]d,"offload_prompt_only":false,"sync_load_budget_bytes":%[1]d}}`
 
 	// minOffloadMiB holds about 7,000 tokens of an 8B model. Fewer are recomputed in a fraction of a second.
@@ -62,6 +67,7 @@ func (o *Options) readVLLMOffload(f flags) {
 // The cache takes at most half of the free /dev/shm, which NCCL and other engines also use. vLLM unlinks the files
 // before it fills them, so an engine that is killed leaks no memory (v1/kv_offload/cpu/shared_offload_region.py).
 func offloadVLLM(c *Command, shmFreeMiB int64) {
+	c.Files["gpupool_offload.py"] = offloadSource // A script's real command may qualify where its traced one does not.
 	mib := min(c.setup.OffloadMiB, shmFreeMiB/2)
 	if mib < minOffloadMiB ||
 		!vllmOptions(c.userFlags, nil).CanOffloadKV ||

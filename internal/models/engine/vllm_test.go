@@ -45,7 +45,7 @@ func TestRealVLLMAcceptsOptions(t *testing.T) {
 	}
 	parser := exec.CommandContext(t.Context(), install+"/bin/python", "testdata/vllm_parse.py")
 	parser.Stdin = bytes.NewReader(input)
-	parser.Env = append(os.Environ(), "VLLM_TARGET_DEVICE=cpu", "HF_HUB_OFFLINE=1", "VLLM_NO_USAGE_STATS=1")
+	parser.Env = append(os.Environ(), "VLLM_TARGET_DEVICE=cpu", "HF_HUB_OFFLINE=1", "VLLM_NO_USAGE_STATS=1", "PYTHONPATH=.")
 	out, err := parser.CombinedOutput()
 	t.Logf("%s", out)
 	for command, verdict := range verdicts {
