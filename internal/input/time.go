@@ -123,9 +123,9 @@ func dateTime(year, month, day, clock string, loc *time.Location) (time.Time, bo
 		loc = time.UTC
 	}
 	nanoseconds := atoi((fraction + "000000000")[:9])
-	at := time.Date(atoi(year), time.Month(atoi(month)), atoi(day), hour, minute, second, nanoseconds, loc)
+	at := time.Date(atoi(year), time.Month(atoi(month)), atoi(day), hour, minute, second, nanoseconds, time.UTC)
 	// time.Date turns an invalid date such as 31 November into 1 December, so check that the date is unchanged.
-	return at, at.Day() == atoi(day) && int(at.Month()) == atoi(month)
+	return InZone(at, loc), at.Day() == atoi(day) && int(at.Month()) == atoi(month)
 }
 
 // unixTime infers the unit from the magnitude: 10^11 seconds would be over 3000 years.
@@ -146,13 +146,15 @@ func namedMonthTime(s string, loc *time.Location) (time.Time, bool) {
 		s, loc = strings.NewReplacer(" UTC", "", " GMT", "").Replace(s), time.UTC
 	}
 	s = strings.ReplaceAll(s, ",", "")
-	if at, err := time.ParseInLocation("Mon Jan 2 15:04:05 2006", s, loc); err == nil {
-		return at, true
+	if at, err := time.Parse("Mon Jan 2 15:04:05 2006", s); err == nil {
+		return InZone(at, loc), true
 	}
 	for _, date := range []string{"2 Jan 2006", "2 January 2006", "Jan 2 2006", "January 2 2006", "2-Jan-2006", "Mon 2 Jan 2006"} {
 		for _, clock := range []string{" 15:04:05", " 15:04", " 3:04:05 PM", " 3:04 PM", " 15:04:05 -0700", ""} {
-			if at, err := time.ParseInLocation(date+clock, s, loc); err == nil {
+			if at, err := time.Parse(date+clock, s); err == nil && strings.HasSuffix(clock, "-0700") {
 				return at, true
+			} else if err == nil {
+				return InZone(at, loc), true
 			}
 		}
 	}

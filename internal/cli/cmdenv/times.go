@@ -30,12 +30,11 @@ func ParseFutureTime(text string, now time.Time) (time.Time, error) {
 // ParsePastTime parses a past time: a duration ago, the most recent 9:00, today, yesterday, a date with or without
 // a time, or RFC 3339.
 func ParsePastTime(text string, now time.Time) (time.Time, error) {
-	midnight := time.Date(now.Year(), now.Month(), now.Day(), 0, 0, 0, 0, now.Location())
 	switch strings.ToLower(text) {
 	case "today":
-		return midnight, nil
+		return input.OnDay(now, 0, time.Time{}), nil
 	case "yesterday":
-		return midnight.AddDate(0, 0, -1), nil
+		return input.OnDay(now, -1, time.Time{}), nil
 	}
 	// The most recent 9:00 is the first one after this time yesterday. The test for a digit rules out "Thu 9:00".
 	if t, ok := nextClockTime(text, now.AddDate(0, 0, -1)); ok && !t.After(now) && unicode.IsDigit(rune(text[0])) {
@@ -64,7 +63,7 @@ func nextClockTime(text string, now time.Time) (time.Time, bool) {
 			continue
 		}
 		for ahead := range 8 { // today, and up to the same weekday of next week
-			t := time.Date(now.Year(), now.Month(), now.Day()+ahead, at.Hour(), at.Minute(), at.Second(), 0, now.Location())
+			t := input.OnDay(now, ahead, at)
 			if isDay(day, t, ahead) && t.After(now) {
 				return t, true
 			}

@@ -5,6 +5,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/gpupool/gpupool/internal/input"
+
 	"github.com/gpupool/gpupool/internal/slurm/job"
 )
 
@@ -16,9 +18,7 @@ func parseTime(text string, now time.Time, future bool) (time.Time, bool) {
 		d, ok := parseOffset(offset)
 		return now.Add(d), ok
 	}
-	onDay := func(days int, clock time.Time) time.Time {
-		return time.Date(now.Year(), now.Month(), now.Day()+days, clock.Hour(), clock.Minute(), clock.Second(), 0, now.Location())
-	}
+	onDay := func(days int, clock time.Time) time.Time { return input.OnDay(now, days, clock) }
 	if days, ok := map[string]int{"today": 0, "tomorrow": 1}[lower]; ok {
 		return onDay(days, time.Time{}), true
 	}
@@ -39,14 +39,14 @@ func parseTime(text string, now time.Time, future bool) (time.Time, bool) {
 func parseDate(text string, now time.Time) (time.Time, bool) {
 	for _, date := range []string{"2006-01-02", "01/02/06", "01.02.06", "010206", "01/02", "01.02", "0102"} {
 		for _, clock := range []string{"", "T15", "T15:04", "T15:04:05", "-15:04", "-15:04:05", " 15:04", " 15:04:05"} {
-			t, err := time.ParseInLocation(date+clock, text, now.Location())
+			t, err := time.Parse(date+clock, text)
 			if err != nil {
 				continue
 			}
 			if t.Year() == 0 {
-				t = time.Date(now.Year(), t.Month(), t.Day(), t.Hour(), t.Minute(), t.Second(), 0, now.Location())
+				t = time.Date(now.Year(), t.Month(), t.Day(), t.Hour(), t.Minute(), t.Second(), 0, time.UTC)
 			}
-			return t, true
+			return input.InZone(t, now.Location()), true
 		}
 	}
 	return time.Time{}, false
