@@ -31,6 +31,8 @@ type ModelRequest struct {
 	Selector string     `json:"selector,omitempty" doc:"The selector that the request named; model is then the one that it ended with"`
 	Skipped  ModelSkips `json:"skipped,omitempty" doc:"The selector's targets that were passed over or failed it"`
 
+	TenantCreated time.Time `json:"tenant_created,omitzero" doc:"When its tenant was created, which tells that from a removed one of the same name"`
+
 	Removed bool `json:"removed,omitempty" doc:"Its model has been removed since, although another may have its name; not in the log"`
 }
 

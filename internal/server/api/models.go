@@ -216,10 +216,11 @@ func (s *modelAPI) modelRequests(ctx context.Context, in *struct {
 	if err := s.Models.Requests.Flush(ctx); err != nil {
 		return nil, work.Unavailablef("%s", err)
 	}
-	if from := s.ownRequestsFrom(callerFrom(ctx)); since.Before(from) {
-		since = from
+	tenancy := s.tenancyOf(callerFrom(ctx))
+	log := exportLog(ctx, s.Models.Requests, audit.Query{Since: since, Tenant: callerFrom(ctx).Tenant, Tenancy: tenancy})
+	if since.Before(tenancy.PredecessorRemoved) {
+		since = tenancy.PredecessorRemoved
 	}
-	log := exportLog(ctx, s.Models.Requests, audit.Query{Since: since, Tenant: callerFrom(ctx).Tenant})
 	return streamLacking(log, s.Models.History.Totals.LogLacks(tokentotals.Period{Since: since})...), nil
 }
 
@@ -228,16 +229,17 @@ func (s *modelAPI) modelActivity(ctx context.Context, in *struct {
 	OnlyBad bool `query:"only_bad" doc:"List only the requests that were slow or failed"`
 }) (*response[apitype.ModelActivity], error) {
 	c := callerFrom(ctx)
-	q := modelhistory.Query{Period: time.Duration(in.Minutes) * time.Minute, Tenant: c.Tenant, Since: s.ownRequestsFrom(c), OnlyBad: in.OnlyBad}
+	q := modelhistory.Query{Period: time.Duration(in.Minutes) * time.Minute, Tenant: c.Tenant, Tenancy: s.tenancyOf(c), OnlyBad: in.OnlyBad}
 	return respond(s.Models.Activity(q), nil)
 }
 
-// ownRequestsFrom returns when a predecessor of the caller's tenant was removed, or the zero time.
-func (s *modelAPI) ownRequestsFrom(c caller) time.Time {
-	if _, isKnown := s.Loop.Auth().TenantsBegan[c.Tenant]; !isKnown {
-		return time.Time{}
+// tenancyOf tells the requests of the caller's tenant from those of its predecessors.
+func (s *modelAPI) tenancyOf(c caller) audit.Tenancy {
+	auth := s.Loop.Auth()
+	if _, isKnown := auth.TenantsBegan[c.Tenant]; !isKnown {
+		return audit.Tenancy{}
 	}
-	return s.Models.History.Totals.RemovedAt(c.Tenant)
+	return audit.Tenancy{Created: auth.Tenants[c.Tenant].Created.Std(), PredecessorRemoved: s.Models.History.Totals.RemovedAt(c.Tenant)}
 }
 
 func (s *modelAPI) modelHost(ctx context.Context, in *struct {

@@ -263,18 +263,35 @@ type Query struct {
 	Since, Until time.Time
 	Tenant       string // the caller's tenant
 	By           string // the caller's ID
+	Tenancy      Tenancy
+}
+
+// Tenancy tells a tenant's entries from those of a removed tenant of the same name. The zero value owns all.
+type Tenancy struct {
+	Created            time.Time // of the present tenant; zero if there is none
+	PredecessorRemoved time.Time // zero if it had none
+}
+
+// Owns reports whether an entry is the present tenant's. Its time decides only if it does not say when its tenant was
+// created, because the clock may have been stepped.
+func (t Tenancy) Owns(at, tenantCreated time.Time) bool {
+	if t.PredecessorRemoved.IsZero() || tenantCreated.IsZero() {
+		return !at.Before(t.PredecessorRemoved)
+	}
+	return tenantCreated.Equal(t.Created)
 }
 
 // line is a raw entry with the fields that a Query filters on.
 type line struct {
 	At         time.Time
 	Tenant, By string
+	Created    time.Time `json:"tenant_created"`
 	text       []byte
 }
 
 func (q Query) matches(e line) bool {
 	return (q.Since.IsZero() || !e.At.Before(q.Since)) && (q.Until.IsZero() || e.At.Before(q.Until)) &&
-		(q.Tenant == "" || q.Tenant == e.Tenant) && (q.By == "" || q.By == e.By)
+		(q.Tenant == "" || q.Tenant == e.Tenant) && (q.By == "" || q.By == e.By) && q.Tenancy.Owns(e.At, e.Created)
 }
 
 // Export writes the matching entries of all servers, oldest first.

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/server/audit"
 )
 
 // Query selects the activity that a caller may see.
@@ -15,7 +16,7 @@ type Query struct {
 	Period  time.Duration
 	Tenant  string          // "" for all
 	Visible map[string]bool // has every present model, and says whether Tenant may use it
-	Since   time.Time       // earlier requests are those of a removed tenant of the same name
+	Tenancy audit.Tenancy   // of Tenant
 	OnlyBad bool            // list only the requests that were slow or failed; the summaries still count all
 }
 
@@ -30,7 +31,7 @@ func (h *History) Activity(q Query) apitype.ModelActivity {
 	var total tally
 	listed, byModel, latest := map[string]int{}, tallies{}, tallies{}
 	for _, r := range slices.Backward(recent) {
-		if q.Tenant != "" && q.Tenant != r.Tenant || r.At.Before(q.Since) {
+		if q.Tenant != "" && q.Tenant != r.Tenant || !q.Tenancy.Owns(r.At, r.TenantCreated) {
 			continue
 		}
 		r.Removed = removals[r.Model].covers(r.At)

@@ -133,6 +133,8 @@ func entryOf(c openai.Caller, u openai.Usage, now time.Time) apitype.ModelReques
 		TTFTS:   seconds(u.TTFT),
 		TotalS:  seconds(now.Sub(u.Began)),
 
+		TenantCreated: c.TenantCreated.Std(),
+
 		Selector: u.Selector,
 		Skipped:  u.Skipped,
 	}

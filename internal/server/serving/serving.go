@@ -107,6 +107,7 @@ func New(o Options) *Serving {
 	s.contextPlans.byPool = map[string]contextPlan{}
 	s.connectParts()
 	s.History = modelhistory.New(o.Requests, s.sampleGPUs)
+	s.History.Totals.TenantCreated = func(name string) time.Time { return o.Loop.Auth().Tenants[name].Created.Std() }
 	s.endpoint = endpoint.New(endpoint.Options{
 		Pool:            promptPool{s.pool, answers},
 		Programs:        o.Programs,

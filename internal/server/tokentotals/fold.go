@@ -48,7 +48,7 @@ func (ix *index) scan(s audit.Segment, from, to int64, visit func(entry) error) 
 		end := from + int64(len(text))
 		var r apitype.ModelRequest
 		if json.Unmarshal(text, &r) == nil && r.At.Unix() > 0 { // Skip a line that a crash has torn.
-			r.Tenant = ix.tenantAt(r.Tenant, r.At)
+			r.Tenant = ix.tenantOf(r)
 			if err := visit(entry{usageOf(r), r.At, from, end}); err != nil {
 				return from, err
 			}
@@ -207,22 +207,31 @@ func (f *folder) prune() error {
 	return nil
 }
 
-// removeTenant renames the tenant's rows on the day of its removal. Earlier days are renamed when they are read.
+// removeTenant renames the tenant's rows on all days, whatever their dates. No request of a later tenant is folded before
+// it has succeeded.
 func (f *folder) removeTenant(name string, at time.Time) error {
-	f.ix.Removed[name] = at
-	date := dateOf(at)
-	d, err := f.loadDay(date)
-	if err == nil && len(d.rows) > 0 {
-		for i, u := range d.rows {
-			if u.Tenant == name {
-				d.rows[i].Tenant = f.ix.tenantAt(name, d.First)
-			}
-		}
-		err = f.store(date, d.open())
-	}
-	if err != nil {
+	f.ix.Removed[name], f.ix.Renamed[name] = at, false
+	if err := f.ix.write(f.dir); err != nil {
 		return err
 	}
+	for _, date := range slices.Clone(f.ix.Days) {
+		d, err := f.loadDay(date)
+		if err != nil {
+			return err
+		}
+		if !slices.ContainsFunc(d.rows, func(u apitype.KeyUsage) bool { return u.Tenant == name }) {
+			continue
+		}
+		for i, u := range d.rows {
+			if u.Tenant == name {
+				d.rows[i].Tenant += removedSuffix
+			}
+		}
+		if err := f.store(date, d.open()); err != nil {
+			return err
+		}
+	}
+	f.ix.Renamed[name] = true
 	return f.ix.write(f.dir)
 }
 

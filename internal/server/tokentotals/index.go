@@ -31,6 +31,7 @@ type index struct {
 	Span     span                 `json:"span"`     // of all folded requests
 	Gaps     []gap                `json:"gaps"`
 	Removed  map[string]time.Time `json:"removed_tenants"`
+	Renamed  map[string]bool      `json:"renamed_tenants,omitempty"` // those of Removed that no day's file has under their name
 
 	RotatedUntil time.Time `json:"rotated_until,omitzero"` // the last folded request that has left the log
 	Term         uint64    `json:"term,omitempty"`         // the last in which a server of this directory led
@@ -38,7 +39,8 @@ type index struct {
 	Folded       volume    `json:"folded"`
 	Missing      *volume   `json:"missing,omitempty"` // of the usage of all time, at the last start
 
-	stored []byte
+	stored        []byte
+	tenantCreated func(name string) time.Time // see Totals.TenantCreated
 }
 
 type volume struct {
@@ -93,7 +95,7 @@ const (
 )
 
 func newIndex() *index {
-	return &index{Segments: map[string]extent{}, Removed: map[string]time.Time{}}
+	return &index{Segments: map[string]extent{}, Removed: map[string]time.Time{}, Renamed: map[string]bool{}}
 }
 
 // readIndex returns an empty index if there is none, and with an error.
@@ -105,12 +107,12 @@ func readIndex(dir string) (*index, error) {
 	if err != nil {
 		return newIndex(), err
 	}
-	ix := &index{stored: b}
+	ix := &index{stored: b, Renamed: map[string]bool{}}
 	if err := json.Unmarshal(b, ix); err != nil {
 		return newIndex(), fmt.Errorf("%w: %w", errDamaged, err)
 	}
 	hasBadDay := slices.ContainsFunc(ix.Days, func(date string) bool { return startOf(date).IsZero() })
-	if ix.Segments == nil || ix.Removed == nil || hasBadDay {
+	if ix.Segments == nil || ix.Removed == nil || ix.Renamed == nil || hasBadDay {
 		return newIndex(), errDamaged
 	}
 	return ix, nil
@@ -193,10 +195,25 @@ func find(all audit.Segments, id string) (audit.Segment, bool) {
 	return audit.Segment{}, false
 }
 
-// tenantAt returns the name that a tenant's requests of some time are shown under.
-func (ix *index) tenantAt(name string, at time.Time) string {
-	if at.Before(ix.Removed[name]) {
-		return name + " (removed)"
+const removedSuffix = " (removed)"
+
+// tenantOf returns the name that a request is shown under.
+func (ix *index) tenantOf(r apitype.ModelRequest) string {
+	tenancy := audit.Tenancy{PredecessorRemoved: ix.Removed[r.Tenant]}
+	if !tenancy.PredecessorRemoved.IsZero() && ix.tenantCreated != nil {
+		tenancy.Created = ix.tenantCreated(r.Tenant)
+	}
+	if tenancy.Owns(r.At, r.TenantCreated) {
+		return r.Tenant
+	}
+	return r.Tenant + removedSuffix
+}
+
+// tenantAt returns the name that a row of a day's file is shown under. It differs after a removal that was interrupted,
+// or that 0.14.0 or an earlier release recorded.
+func (ix *index) tenantAt(name string, lastOfDay time.Time) string {
+	if !ix.Renamed[name] && lastOfDay.Before(ix.Removed[name]) {
+		return name + removedSuffix
 	}
 	return name
 }

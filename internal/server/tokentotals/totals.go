@@ -35,6 +35,9 @@ const (
 
 // Totals are the daily totals of a data directory. They are safe for concurrent use.
 type Totals struct {
+	// TenantCreated returns when the present tenant of a name was created, or the zero time. Set it before any other use.
+	TenantCreated func(name string) time.Time
+
 	requests *audit.Log
 	dir      string
 	log      *slog.Logger
@@ -123,6 +126,7 @@ func (t *Totals) update(also func(*folder) error) (*index, error) {
 	if err != nil {
 		ix = t.storedIndex()
 		maps.Copy(ix.Removed, t.removed)
+		maps.DeleteFunc(ix.Renamed, func(name string, _ bool) bool { return !t.removed[name].IsZero() })
 	}
 	return ix, err
 }
@@ -137,6 +141,7 @@ func (t *Totals) lockAndFold(also func(*folder) error) (*index, error) {
 	if err := f.loadIndex(); err != nil {
 		return nil, err
 	}
+	f.ix.tenantCreated = t.TenantCreated
 	if f.segments, err = t.requests.Segments(); err != nil {
 		return nil, err
 	}
@@ -185,6 +190,7 @@ func (t *Totals) storedIndex() *index {
 	}
 	s := t.start.Load()
 	ix, _ := readIndex(t.dir) // update reports the error.
+	ix.tenantCreated = t.TenantCreated
 	if s != nil {
 		ix.beginTerm(s)
 		ix.beginAfterFullDisk(s)
