@@ -42,6 +42,7 @@ func serve(ctx context.Context, o admin.ServeOptions) error {
 	if err := datadir.Make(dataDir); err != nil {
 		return err
 	}
+	machine := server.ThisMachine(&o.Config)
 	j, err := storage.OpenJournal(ctx, o.Config, log)
 	if err != nil {
 		return err
@@ -63,6 +64,7 @@ func serve(ctx context.Context, o admin.ServeOptions) error {
 		File:    o.File,
 		Version: o.Version,
 		Log:     log,
+		Machine: machine,
 		Ready:   ready,
 		Worker:  []string{exe, workerCommand},
 

@@ -3,6 +3,7 @@ package server
 import (
 	"cmp"
 	"context"
+	"maps"
 	"strings"
 
 	"github.com/gpupool/gpupool/client/apitype"
@@ -128,11 +129,7 @@ func (q siteQueue) Protect(ctx context.Context, tasks map[work.TaskID]bool) {
 
 // NoteObstacles implements site.PodSync.
 func (q siteQueue) NoteObstacles(ctx context.Context, obstacles work.PodObstacles) {
-	clocks := q.Clocks()
-	ev := engine.NotePodObstacles{Terminating: map[work.TaskID]work.Termination{}, BudgetsUnknown: obstacles.BudgetsUnknown}
-	for task, end := range obstacles.Terminating {
-		ev.Terminating[task] = work.Termination{Grace: end.Grace, Until: clocks.ToEngine(end.Until)}
-	}
+	ev := engine.NotePodObstacles{Terminating: maps.Clone(obstacles.Terminating), BudgetsUnknown: obstacles.BudgetsUnknown}
 	q.Apply(ctx, ev) //nolint:errcheck // The site reports it again.
 }
 

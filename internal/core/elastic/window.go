@@ -132,3 +132,8 @@ func (w *Window) Quantile(q float64, period time.Duration) (float64, time.Durati
 	}
 	return 0, 0 // Nothing was measured.
 }
+
+// Shift follows a step of the clock.
+func (w *Window) Shift(by time.Duration) {
+	work.Shift(by, &w.lastSampleAt, &w.idleSince, &w.reportedAt, &w.lastActivityAt)
+}

@@ -86,8 +86,8 @@ func (h *HistoryChecker) checkFact(now work.Time, f Fact) error {
 			return fmt.Errorf("epoch %d was used before", f.Epoch)
 		}
 		h.epochs[f.Task] = f.Epoch
-		if begin := h.replica.env.Tasks[f.Task].Spec.Begin; now < begin {
-			return fmt.Errorf("task %d is placed %s before its start time", f.Task, begin.Sub(now))
+		if t := h.replica.env.Tasks[f.Task]; now < t.Spec.Begin && t.Epoch == 0 { // The clock may be set back after its start.
+			return fmt.Errorf("task %d is placed %s before its start time", f.Task, t.Spec.Begin.Sub(now))
 		}
 		return cmp.Or(h.checkEligible(f), h.checkHealthyGPUs(f), h.checkReservedForPreemptor(f),
 			h.checkQuotaLimit(f), h.checkGuaranteesReclaimable(f))

@@ -132,12 +132,17 @@ func (ev CreateSlicesDone) apply(e *Engine) { e.sites.CreateSlicesDone(lease.Cre
 func (ev CreateSlicesFailed) apply(e *Engine) {
 	e.sites.CreateSlicesFailed(lease.CreateSlicesFailed(ev))
 }
-func (ev FreeDone) apply(e *Engine)      { e.sites.FreeDone(ev.Owner) }
-func (ev FreeFailed) apply(e *Engine)    { e.sites.FreeFailed(lease.FreeFailed(ev)) }
-func (ev Progress) apply(e *Engine)      { e.sites.Progress(lease.Progress(ev)) }
-func (ev StartDone) apply(e *Engine)     { e.sites.StartDone(ev.Owner) }
-func (ev StartFailed) apply(e *Engine)   { e.sites.StartFailed(lease.StartFailed(ev)) }
-func (ev ProcessExited) apply(e *Engine) { e.sites.ProcessExited(lease.ProcessExited(ev)) }
+func (ev FreeDone) apply(e *Engine)    { e.sites.FreeDone(ev.Owner) }
+func (ev FreeFailed) apply(e *Engine)  { e.sites.FreeFailed(lease.FreeFailed(ev)) }
+func (ev Progress) apply(e *Engine)    { e.sites.Progress(lease.Progress(ev)) }
+func (ev StartDone) apply(e *Engine)   { e.sites.StartDone(ev.Owner) }
+func (ev StartFailed) apply(e *Engine) { e.sites.StartFailed(lease.StartFailed(ev)) }
+func (ev ProcessExited) apply(e *Engine) {
+	if ev.Exit.ReportDelay != 0 {
+		ev.Exit.ReportDelay = e.env.Clock.TimeSince(ev.Exit.ReportDelay, e.env.Now)
+	}
+	e.sites.ProcessExited(lease.ProcessExited(ev))
+}
 func (ev ProcessControlFailed) apply(e *Engine) {
 	e.sites.ProcessStateUnknown(lease.ProcessControlFailed(ev))
 }

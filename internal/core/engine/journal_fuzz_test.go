@@ -77,7 +77,7 @@ func sampleFacts() []Fact {
 		SizeSet{Task: 3, Request: &work.Request{GPUs: 2}, By: "ann"}, RestartPlanned{Task: 3, PlannedRestart: RestartPlan{Move: work.MoveResizeByRestart, At: 9, To: &work.Request{GPUs: 2}, Preemptor: 4, Cost: elastic.ParkCost(1000), Reason: work.Resized.Reasonf("why")}},
 		SpecChanged{Task: 3, Priority: work.Low, MaxRuntime: time.Hour, TTL: time.Minute, By: "ann", RuntimeLimitExempt: true, PriorityGranted: true, Amended: true, Pool: "p", Request: &work.Request{GPUs: 1}, Begin: new(work.Time(9)), Token: new("3f0a"), Prediction: &forecast.Forecast{P90: time.Hour}}, TerminalAttached{Task: 3, Attached: true}, Warned{Task: 3, At: 9, Reason: work.TimeLimitReached.Reasonf("why"), ForBooking: true},
 		Booked{Booking: work.Booking{ID: 1, Tenant: "a", Pool: "p", GPUs: []int{0, 2}, From: 3, To: 4, By: "ann"}},
-		BookingReviewed{ID: 1, ReviewAt: 2, UnusedSince: 3}, BookingEnded{ID: 1, Reason: "why"}, ModelDefinitionSet{Name: "m", Model: json.RawMessage(`{"a":1}`)},
+		BookingReviewed{ID: 1, ReviewAt: 2, UnusedSince: 3}, BookingEnded{ID: 1, Reason: "why", Missed: true}, ClockSet{Boot: Boot{ID: "b", Zero: 1}, Step: -time.Hour}, ModelDefinitionSet{Name: "m", Model: json.RawMessage(`{"a":1}`)},
 		RestartCancelled{Task: 3, Reason: "why"}, Resizing{Owner: work.Owner{Task: 3, Epoch: 2}, Slices: []work.Slice{{GPU: 1, Mode: gpu.ModeShared, Share: &work.Share{Milli: 500, MemMiB: 100}, Milli: 500}}, Reason: work.Resized.Reasonf("why")},
 		Resized{Owner: work.Owner{Task: 3, Epoch: 2}},
 		ModeSet{Pool: "p", Mode: work.Static, By: "ann", Reason: "why", Log: []string{"log"}, Tenant: "a"}, ShadowDecision{Task: 1, Move: work.MovePark, Reason: why},

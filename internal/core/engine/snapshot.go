@@ -47,6 +47,7 @@ func (e *Engine) smallState() state.SmallState {
 	x := state.SmallState{
 		Version:   Format,
 		Now:       e.env.Now,
+		Clock:     e.env.Clock,
 		LastID:    e.taskStore.LastID,
 		Tenants:   e.quota.Tenants(),
 		Defaults:  e.quota.Defaults(),
@@ -103,7 +104,7 @@ func restore(cfg Config, s state.Snapshot) (e *Engine, err error) {
 	if e.predictor.Forecast, err = forecast.Restore(cfg.Forecast, s.Forecast); err != nil {
 		return nil, fmt.Errorf("the snapshot is not usable: %w", err)
 	}
-	e.env.Now = s.Now
+	e.env.Now, e.env.Clock = s.Now, s.Clock
 	// Deadlines are not enforced for a grace period after a restart. The first Step sets the real end of that period.
 	e.env.RecoveryGraceEnd = state.Never
 	for _, m := range s.Models {

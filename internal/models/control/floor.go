@@ -87,10 +87,11 @@ func newFloor(now work.Time) *floor {
 // restore continues from the floor of the server's last run.
 func (f *floor) restore(stored *work.Floor) {
 	if !f.restored && stored != nil {
-		f.usedAt, f.request, f.minutes = max(f.usedAt, stored.UsedAt), stored.Request, slices.Repeat([]float64{restoredMinutes}, stored.GPUs)
+		usedAt := min(stored.UsedAt, f.began) // The clock may have been set back.
+		f.usedAt, f.request, f.minutes = max(f.usedAt, usedAt), stored.Request, slices.Repeat([]float64{restoredMinutes}, stored.GPUs)
 		f.hadMilli = stored.HadMilli
 		for _, name := range stored.Models {
-			f.modelUsedAt[name] = max(f.modelUsedAt[name], stored.UsedAt)
+			f.modelUsedAt[name] = max(f.modelUsedAt[name], usedAt)
 		}
 	}
 	f.restored = true

@@ -141,6 +141,9 @@ type Account struct {
 	Days                      []Day // usage up to At, oldest first
 
 	kinds map[string]*Account // a tenant's usage by GPU model; they advance with it, so they have its At
+
+	step      time.Duration // the last step of the clock, before which usage has the dates of the former clock
+	steppedAt work.Time
 }
 
 // isEmpty reports whether the account has no history and no allocation.
@@ -176,13 +179,25 @@ func (a *Account) advance(now work.Time) {
 	}
 }
 
-// ensureDay returns the record of a day, and appends it if necessary. day must not precede the last record.
-func (a *Account) ensureDay(day int) *Day {
-	if n := len(a.Days); n == 0 || a.Days[n-1].Day < day {
-		a.Days = append(a.Days, Day{Day: day})
-		a.prune(day - RetentionDays)
+// findDay returns the index at which a day is or belongs. It is the last, unless the clock was set back.
+func (a *Account) findDay(day int) (i int, found bool) {
+	if last := len(a.Days) - 1; last >= 0 && a.Days[last].Day == day {
+		return last, true
 	}
-	return &a.Days[len(a.Days)-1]
+	return slices.BinarySearchFunc(a.Days, day, func(d Day, day int) int { return d.Day - day })
+}
+
+// ensureDay returns the record of a day, and adds it if necessary. It bounds the days by their number, so that a wrong
+// date does not delete them.
+func (a *Account) ensureDay(day int) *Day {
+	i, found := a.findDay(day)
+	if !found {
+		a.Days = slices.Insert(a.Days, i, Day{Day: day})
+		if i >= RetentionDays {
+			a.Days, i = a.Days[1:], i-1
+		}
+	}
+	return &a.Days[i]
 }
 
 // prune deletes the days up to and including upTo.
@@ -222,10 +237,19 @@ func (a *Account) reclassify(alloc allocation, oldKind, newKind Utilisation, sin
 
 // forEachDay calls change with each recorded day of a past period, and the milliseconds of the period that fall into it.
 func (a *Account) forEachDay(since, until work.Time, change func(d *Day, ms int64)) {
+	if a.step != 0 && since < a.steppedAt {
+		a.forEachDate(since.Add(-a.step), min(until, a.steppedAt).Add(-a.step), change)
+		since = a.steppedAt
+	}
+	a.forEachDate(since, until, change)
+}
+
+// forEachDate is forEachDay for a period without a step of the clock.
+func (a *Account) forEachDate(since, until work.Time, change func(d *Day, ms int64)) {
 	to := toMillis(until)
 	for from := max(toMillis(since), to-RetentionDays*dayMs); from < to; {
 		end := min((from/dayMs+1)*dayMs, to)
-		if i, found := slices.BinarySearchFunc(a.Days, int(from/dayMs), func(d Day, day int) int { return d.Day - day }); found {
+		if i, found := a.findDay(int(from / dayMs)); found {
 			change(&a.Days[i], end-from)
 		}
 		from = end

@@ -131,7 +131,7 @@ func (p *pool) checkDays(now work.Time) error {
 
 // checkDay verifies that a day's figures are consistent with each other.
 func (p *pool) checkDay(d Day) error {
-	lengthMs := DayLength.Milliseconds()
+	lengthMs := DayLength.Milliseconds() + p.repeated.Milliseconds()
 	if d.StaticBaseline.Sum() > 1000*d.PeakStatic*lengthMs || d.OccupiedGPUMicros > 1000*d.PeakOccupiedGPUs*lengthMs {
 		return fmt.Errorf("%+v exceeds its peak held for a whole day", d)
 	}

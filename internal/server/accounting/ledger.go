@@ -70,6 +70,10 @@ func (lg *Ledger) observe(f engine.Fact) {
 	switch f := f.(type) {
 	case engine.Submitted, engine.SlicesCreated, engine.Started, engine.Exited, engine.ReservationSet, engine.Renewed, engine.Checkpointed:
 		return // These facts are frequent and change no allocation.
+	case engine.ClockSet:
+		if f.Step != 0 {
+			lg.followClock(f.Step)
+		}
 	case engine.PoolSet, engine.ModeSet:
 		lg.syncPools()
 	case engine.TenantSet:
@@ -367,6 +371,7 @@ func Restore(e *engine.Engine, snapshot []byte) (lg *Ledger, err error) {
 	lg.movedSinceCheck = true // The flag is not saved, so assume that the thrash guard has a check due.
 	for i, v := range e.Pools()[:len(s.Ledger.Pools)] {
 		lg.pools[v.Name].restore(s.Ledger.Pools[i])
+		lg.pools[v.Name].noteClock(e.Clock())
 	}
 	for _, saved := range s.Ledger.Entries {
 		ent := lg.tasks[saved.Task]

@@ -3,6 +3,7 @@ package accounting
 import (
 	"maps"
 	"slices"
+	"time"
 
 	"github.com/gpupool/gpupool/internal/core/work"
 )
@@ -18,6 +19,10 @@ type pool struct {
 	loanBalances   map[string]*LoanBalance // GPUs lent to other pools, by borrower
 	shadow         shadow                  // estimates the GPUs needed if idle tasks lent theirs (dynamic mode)
 	guard          thrashGuard             // can make a thrashing pool fall back to static mode
+
+	formerBegan work.Time     // see moveBeginning
+	repeated    time.Duration // by how much the clock was set back in all, which makes some days longer
+	pruneFrom   work.Time     // the date may be wrong until then
 
 	mode        work.PoolMode // the effective mode
 	tenantModes map[string]work.PoolMode
@@ -63,10 +68,9 @@ func (a *Account) moveDaysTo(archive *Account) {
 // updateAccounts advances the pool's and the tenant's accounts to now, and calls update on each. On a new day it also
 // drops daily totals older than RetentionDays. It does so for all tenants, because an inactive one is never updated.
 func (p *pool) updateAccounts(tenant string, now work.Time, update func(*Account)) {
-	last := len(p.Total.Days) - 1
-	sameDay := last >= 0 && p.Total.Days[last].Day == DayOf(now)
+	_, sameDay := p.Total.findDay(DayOf(now))
 	p.Total.advance(now)
-	if !sameDay {
+	if !sameDay && now >= p.pruneFrom {
 		p.Total.prune(DayOf(now) - RetentionDays)
 		for name, a := range p.Tenants { // map order is irrelevant: the accounts are independent
 			a.prune(DayOf(now) - RetentionDays)
@@ -107,6 +111,9 @@ type poolState struct {
 	Loans          []*LoanBalance `json:"debts,omitempty"`   // pool.loanBalances, sorted by borrower
 	Shadow         *Tally         `json:"shadow,omitempty"`
 	Guard          *thrashGuard   `json:"guard,omitempty"`
+
+	FormerBegan work.Time     `json:"former_began,omitempty"`
+	Repeated    time.Duration `json:"repeated,omitempty"`
 }
 
 // tenantState is a tenant account's part of a snapshot.
@@ -133,6 +140,8 @@ func (p *pool) state() poolState {
 		Days:           slices.Clone(p.Total.Days),
 		Shadow:         &tally,
 		Guard:          &guardCopy,
+		FormerBegan:    p.formerBegan,
+		Repeated:       p.repeated,
 	}
 	if s.keptFrom() != p.keptFrom {
 		s.KeptFrom = new(p.keptFrom)
@@ -161,7 +170,7 @@ func (s poolState) keptFrom() int {
 
 // restore loads the history from a snapshot. Current allocations must already have been rebuilt.
 func (p *pool) restore(s poolState) {
-	p.Began = s.Began
+	p.Began, p.formerBegan, p.repeated = s.Began, s.FormerBegan, s.Repeated
 	p.keptFrom = s.keptFrom()
 	p.ExceededStatic = s.ExceededStatic
 	p.Total.At = s.At

@@ -26,7 +26,7 @@ func (lg *Ledger) refund(tenant string, ent *entry, ended work.Time) {
 				d.StaticBaseline[k] -= min(share.StaticBaseline*ms, d.StaticBaseline[k]) // See Account.reclassify.
 				d.Allocated[k] -= min(share.Allocated*ms, d.Allocated[k])
 				if a == &p.Total {
-					d.OccupiedGPUMicros -= 1000 * wholeGPUs * ms
+					d.OccupiedGPUMicros -= min(1000*wholeGPUs*ms, d.OccupiedGPUMicros)
 				}
 			})
 		})

@@ -67,7 +67,7 @@ func (s *taskAPI) changeTask(ctx context.Context, in *struct {
 	}
 	var begin *work.Time
 	if !at.IsZero() {
-		begin = new(s.Loop.Clocks().ToEngine(work.TimeOf(at)))
+		begin = new(work.TimeOf(at))
 	}
 	id, by := in.ID, callerFrom(ctx)
 	change := engine.ChangeSpec{

@@ -78,9 +78,6 @@ func (s *taskAPI) listTasks(ctx context.Context, in *struct {
 	query.TaskFilter
 }) (*response[apitype.Page[apitype.Task]], error) {
 	in.Everyone = in.Everyone && s.queueScope(ctx).WholeQueue // Everyone adds other tenants' tasks, redacted.
-	if c := s.Loop.Clocks(); c.Offset != 0 && in.Since.Unix() > 0 {
-		in.Since = c.ToEngine(work.TimeOf(in.Since)).Std()
-	}
 	tasks := s.Loop.Tasks(s.queueScope(ctx), in.TaskFilter, in.first(), in.Limit)
 	nameWorker, namePartition := s.workerNamer(), s.partitionNamer()
 	for i := range tasks {

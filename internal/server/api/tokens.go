@@ -174,12 +174,15 @@ func (s *tokenAPI) storeWithNewSecret(ctx context.Context, t work.Token) (apityp
 // prune deletes tokens that expired long ago, and lets the model gateway aggregate the usage records of deleted tokens.
 // It scans all tokens, so it runs at most once a minute. The caller holds tenantMu.
 func (s *tokenAPI) prune(ctx context.Context, now work.Time) error {
-	if now.Sub(s.prunedAt) < time.Minute {
+	if now.Sub(s.prunedAt).Abs() < time.Minute {
 		return nil
 	}
 	s.prunedAt = now
 	hasTasks := s.Loop.TokensOfTasks() // To those, a deleted token would count as revoked.
-	isStale := func(t work.Token) bool { return t.Expired(now.Add(-expiredTokenRetention)) && !hasTasks[t.ID] }
+	isDateTrusted := !s.Loop.IsDateInDoubt()
+	isStale := func(t work.Token) bool {
+		return isDateTrusted && t.Expired(now.Add(-expiredTokenRetention)) && !hasTasks[t.ID]
+	}
 	if err := s.removeTokens(ctx, isStale); err != nil {
 		return err
 	}

@@ -54,6 +54,8 @@ func Text(f engine.Fact) string {
 			return "held by " + f.By
 		}
 		return "released by " + f.By
+	case engine.ClockSet:
+		return describeClock(f)
 	case engine.StartTimeReached:
 		return "has reached its start time"
 	case engine.WebhookFinished:

@@ -58,6 +58,20 @@ type Part struct {
 	FreeDeadline work.Time    // when its slices should be free; 0 while they are in use
 }
 
+// shift follows a step of the clock, as the engine does.
+func (t *Task) shift(by time.Duration) {
+	work.Shift(by, &t.Submitted, &t.Ended, &t.QueuedAt, &t.StartedAt, &t.LastMovedAt)
+	for move, at := range t.moveStarts { // map order is irrelevant: the moves are independent
+		t.moveStarts[move] = at.Add(by)
+	}
+	for _, l := range t.Leases {
+		work.Shift(by, &l.Since)
+		for i := range l.Parts {
+			work.Shift(by, &l.Parts[i].FreeDeadline)
+		}
+	}
+}
+
 // Waiting reports whether the task needs GPUs: it is queued, or it was parked and has been woken.
 func (t *Task) Waiting() bool {
 	return t.State == work.Queued || t.WakeRequested && t.Lease != nil && t.Lease.HasPartIn(engine.PhaseParked)

@@ -90,6 +90,11 @@ func (tr *Tracker) Commit(commit loop.Commit) {
 				QueuedAt:  ev.At,
 			})
 		}
+		if f, ok := ev.Fact.(engine.ClockSet); ok {
+			for _, t := range tr.tasks { // map order is irrelevant: the tasks are independent
+				t.shift(f.Step)
+			}
+		}
 		c := &tr.change
 		*c = Change{Event: ev, Task: tr.tasks[ev.Task]}
 		if c.Task != nil {

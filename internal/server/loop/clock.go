@@ -3,67 +3,111 @@ package loop
 import (
 	"time"
 
+	"github.com/gpupool/gpupool/internal/core/engine"
 	"github.com/gpupool/gpupool/internal/core/work"
-	"github.com/gpupool/gpupool/internal/server/loop/query"
 )
 
-// clock is the engine's time source. It advances with the monotonic clock and slews towards the wall clock. It
-// never goes backwards, and a jump of the wall clock changes a lease, TTL or timeout by at most the slew rate.
+// Machine says in which boot the server runs. With the zero value, all downtime is wall time.
+type Machine struct {
+	BootID string
+	Uptime func() time.Duration // the monotonic clock, which counts neither a suspend nor a step
+
+	// Downtime is for a journal of 0.14.0 or earlier, which does not name its boot. It is how long ago that was last
+	// written, if that was in this boot, and otherwise 0.
+	Downtime time.Duration
+}
+
+const (
+	// minStep is the least difference from the wall clock that counts as a step.
+	minStep = time.Second
+	// minSlewedOffset is minStep for Machine.Downtime, which is less exact.
+	minSlewedOffset = time.Minute
+	// maxDowntime is the most that is believed of another boot's clock. More is rather a wrong year, and counts as a step.
+	maxDowntime = 180 * 24 * time.Hour
+)
+
+// clock is the engine's time source. It runs with the monotonic clock. When the wall clock departs from it, it jumps
+// there, and tells the engine which part of the difference was no time.
 type clock struct {
-	at      work.Time
-	elapsed time.Duration // monotonic time since the start
+	engine.Boot
+	wasSlewed bool // see engine.SetClock
 }
 
-// minOffset is the least difference from the wall clock that counts as a step.
-const minOffset = 2 * time.Second
-
-// newClock starts at the wall clock, or at the newest time in the state if that is later. The wall clock may have
-// been set back while the server was down.
-func newClock(newest, wall work.Time) clock { return clock{at: max(newest, wall)} }
-
-// now advances the clock, given the wall clock and the monotonic time since the start.
-func (c *clock) now(wall work.Time, elapsed time.Duration) work.Time {
-	passed := max(elapsed-c.elapsed, 0)
-	c.elapsed += passed
-	maxSlew := time.Duration(query.Slew * float64(passed))
-	// Move as close to the wall clock as the slew allows: after 10 s, the clock advances by 9 to 11 s.
-	earliest := c.at.Add(passed - maxSlew)
-	latest := c.at.Add(passed + maxSlew)
-	c.at = min(max(wall, earliest), latest)
-	return c.at
-}
-
-// advanceClock returns the time of the next batch.
-func (l *Loop) advanceClock() work.Time {
-	c := *l.clock.Load()
-	now := c.now(work.TimeOf(l.wall()), time.Since(l.started))
-	l.clock.Store(&c)
-	return now
-}
-
-// readClocks compares the clocks without advancing the engine's.
-func (l *Loop) readClocks() query.Clocks {
-	last := l.clock.Load()
-	out := query.Clocks{Wall: work.TimeOf(l.wall())}
-	if last == nil {
-		return out
-	}
-	c := *last
-	if offset := c.now(out.Wall, time.Since(l.started)).Sub(out.Wall); offset.Abs() >= minOffset {
-		out.Offset = offset
-	}
-	return out
-}
-
-// logClockStep logs a step of the wall clock since the previous call, and its end. It returns the present offset.
-func (l *Loop) logClockStep(previous time.Duration) time.Duration {
-	offset := l.readClocks().Offset
+// newClock goes on from the journal's newest time, by the time that has passed since.
+func newClock(stored engine.Boot, newest work.Time, m Machine, wall work.Time, uptime time.Duration) clock {
+	at := func(now work.Time) engine.Boot { return engine.Boot{ID: m.BootID, Zero: now.Add(-uptime)} }
+	downtime := wall.Sub(newest)
 	switch {
-	case offset == 0 && previous != 0:
-		l.cfg.Log.Info("the scheduler's clock agrees with the system clock again")
-	case (offset - previous).Abs() >= minOffset:
-		l.cfg.Log.Warn("the system clock was stepped: the scheduler's clock follows gradually, and recorded times are off until then",
-			"scheduler_ahead_by", offset.Round(time.Second), "agrees_in", time.Duration(float64(offset.Abs())/query.Slew).Round(time.Second))
+	case newest == 0:
+		return clock{Boot: at(wall)}
+	case m.BootID != "" && m.BootID == stored.ID && stored.Zero.Add(uptime+minStep) > newest: // A restored VM keeps its ID.
+		return clock{Boot: stored}
+	case stored.ID == "" && m.Downtime > 0 && (downtime-m.Downtime).Abs() >= minSlewedOffset:
+		return clock{Boot: at(newest.Add(m.Downtime)), wasSlewed: true}
+	case downtime < 0 || downtime > maxDowntime:
+		return clock{Boot: at(newest)}
 	}
-	return offset
+	return clock{Boot: at(wall)}
+}
+
+// stepTo returns how far the wall clock has departed, or 0.
+func (c *clock) stepTo(wall work.Time, uptime time.Duration) time.Duration {
+	if step := wall.Sub(c.Zero.Add(uptime)); step.Abs() >= minStep {
+		return step
+	}
+	return 0
+}
+
+// startClock must run before the loop's goroutines.
+func (l *Loop) startClock() {
+	if l.cfg.Machine.Uptime == nil {
+		started := time.Now()
+		l.cfg.Machine.Uptime = func() time.Duration { return time.Since(started) }
+	}
+	wall, uptime := l.readClocks()
+	e := l.writer.Engine
+	l.clock.Store(new(newClock(e.Clock().Boot, e.Now(), l.cfg.Machine, wall, uptime)))
+}
+
+// readClocks reads both clocks at one moment. A pause of the process between the two would look like a step.
+func (l *Loop) readClocks() (wall work.Time, uptime time.Duration) {
+	for {
+		uptime, wall = l.cfg.Machine.Uptime(), work.TimeOf(l.wall())
+		if l.cfg.Machine.Uptime()-uptime < minStep/10 {
+			return wall, uptime
+		}
+	}
+}
+
+// advanceClock returns the time of the next batch. If the engine must learn of a step or of this boot, it puts that
+// event first.
+func (l *Loop) advanceClock(batch []request) (work.Time, []request) {
+	wall, uptime := l.readClocks()
+	c := l.clock.Load()
+	step := c.stepTo(wall, uptime)
+	boot := engine.Boot{ID: c.ID, Zero: c.Zero.Add(step)}
+	if step != 0 || boot.ID != "" && boot != l.writer.Engine.Clock().Boot {
+		set := engine.SetClock{ClockSet: engine.ClockSet{Boot: boot, Step: step}, WasSlewed: c.wasSlewed}
+		batch = append([]request{{ev: set}}, batch...)
+		l.clock.Store(&clock{Boot: boot})
+	}
+	if step != 0 {
+		l.cfg.Log.Info("the system clock was stepped, or the machine was suspended: time limits, GPU hours and waits do not count that",
+			"by", step.Round(time.Second))
+	}
+	return boot.Zero.Add(uptime), batch
+}
+
+// hasStepped reports whether the engine has yet to learn of a step.
+func (l *Loop) hasStepped() bool {
+	c := l.clock.Load()
+	return c != nil && c.stepTo(l.readClocks()) != 0
+}
+
+// now reads the engine's clock without advancing it.
+func (l *Loop) now() work.Time {
+	if c := l.clock.Load(); c != nil {
+		return c.Zero.Add(l.cfg.Machine.Uptime())
+	}
+	return work.TimeOf(l.wall())
 }

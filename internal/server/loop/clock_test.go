@@ -10,47 +10,31 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// After a jump of the wall clock, the engine's time advances at nearly the real rate and converges to it.
-func TestClock(t *testing.T) {
-	const start = work.Time(1_000_000 * int64(time.Hour))
-	for _, x := range []struct {
-		what         string
-		newest, wall work.Time // at the start
-		jumps        map[time.Duration]time.Duration
-		after        time.Duration
-		want         time.Duration // the final offset from the wall clock
+const year = 365 * 24 * time.Hour
+
+func TestDowntime(t *testing.T) {
+	const newest, uptime = work.Time(50 * year), 100 * time.Hour
+	thisBoot := engine.Boot{ID: "this", Zero: newest.Add(time.Minute - uptime)}
+	other := engine.Boot{ID: "other", Zero: thisBoot.Zero}
+	for name, x := range map[string]struct {
+		stored          engine.Boot
+		fileAge, byWall time.Duration
+		wantDowntime    time.Duration
 	}{
-		{what: "no jump", wall: start, after: time.Hour},
-		{what: "an hour ahead", wall: start, jumps: map[time.Duration]time.Duration{time.Minute: time.Hour}, after: 11 * time.Hour},
-		{what: "an hour ahead, a while later", wall: start, jumps: map[time.Duration]time.Duration{0: time.Hour}, after: 5 * time.Hour, want: -30 * time.Minute},
-		{what: "an hour back", wall: start, jumps: map[time.Duration]time.Duration{time.Minute: -time.Hour}, after: 11 * time.Hour},
-		{what: "a day ahead, and set right after a minute", wall: start, jumps: map[time.Duration]time.Duration{0: 24 * time.Hour, time.Minute: -24 * time.Hour}, after: 3 * time.Minute},
-		{what: "the state is from a clock that was ahead", newest: start + work.Time(time.Hour), wall: start, after: 11 * time.Hour},
-		{what: "the server was off for a day", newest: start - work.Time(24*time.Hour), wall: start, after: time.Second},
+		"a suspend":           {thisBoot, 0, 8 * time.Hour, time.Minute},
+		"a step back":         {thisBoot, 0, -8 * time.Hour, time.Minute},
+		"a restored VM":       {engine.Boot{ID: "this", Zero: newest.Add(-2 * uptime)}, 0, time.Hour, time.Hour},
+		"a reboot":            {other, time.Minute, 8 * time.Hour, 8 * time.Hour},
+		"a boot in the past":  {other, 0, -year, 0},
+		"a boot a year ahead": {other, 0, year, 0},
+		"an upgrade":          {engine.Boot{}, 8 * time.Hour, 8 * time.Hour, 8 * time.Hour},
+		"one after a suspend": {engine.Boot{}, time.Minute, 8 * time.Hour, time.Minute},
+		"one after a reboot":  {engine.Boot{}, 0, 8 * time.Hour, 8 * time.Hour},
 	} {
-		t.Run(x.what, func(t *testing.T) {
-			c, wall := newClock(x.newest, x.wall), x.wall
-			was, from := c.at, c.at
-			const step = time.Second
-			for passed := time.Duration(0); passed < x.after; passed += step {
-				wall += work.Time(x.jumps[passed] + step)
-				now := c.now(wall, passed+step)
-				if d := now.Sub(was); d < step*9/10 || d > step*11/10 {
-					t.Fatalf("the clock advanced by %s in one second", d)
-				}
-				was = now
-			}
-			if off := was.Sub(wall); (off - x.want).Abs() > time.Second {
-				t.Errorf("the clock is off by %s, want %s", off, x.want)
-			}
-			if all := was.Sub(from); all < x.after*9/10 || all > x.after*11/10 {
-				t.Errorf("in %s the clock advanced by %s", x.after, all)
-			}
-		})
-	}
-	c := newClock(0, start)
-	if a, b := c.now(start, time.Second), c.now(start-5, time.Second/2); b != a {
-		t.Errorf("the clock moved from %d to %d although no time passed", a, b)
+		c := newClock(x.stored, newest, Machine{BootID: "this", Downtime: x.fileAge}, newest.Add(x.byWall), uptime)
+		if got := c.Zero.Add(uptime).Sub(newest); got != x.wantDowntime {
+			t.Errorf("%s: the downtime is %s, want %s", name, got, x.wantDowntime)
+		}
 	}
 }
 
@@ -104,32 +88,40 @@ func TestWallClockJumps(t *testing.T) {
 	})
 }
 
-// After a step in either direction, a task begins at the wall time that its user gave, also if the clocks agree by then.
-func TestBeginAfterAClockStep(t *testing.T) {
-	for _, step := range []time.Duration{-8 * time.Minute, 8 * time.Minute} {
-		synctest.Test(t, func(t *testing.T) {
-			w := newWorld(t, "1xH100-80GB")
-			var off atomic.Int64
-			w.wall = func() time.Time { return time.Now().Add(time.Duration(off.Load())) }
-			l := w.start()
-			l.setUp()
-			off.Store(int64(step))
-			for _, wait := range []time.Duration{2 * time.Minute, 2 * time.Hour} {
-				s, clocks := spec("1", "1s"), l.Clocks()
-				s.Begin = clocks.ToEngine(clocks.Wall.Add(wait))
-				id := l.submit(s)
-				after(wait - 2*time.Second)
-				if shown := l.Clocks().ToWall(s.Begin).Sub(clocks.Wall); l.state(id) != work.Queued || (shown-wait).Abs() > time.Second {
-					t.Errorf("step %s: just before %s, the task is %s and shows a start after %s", step, wait, l.state(id), shown)
-				}
-				after(4 * time.Second)
-				if l.state(id) == work.Queued {
-					t.Errorf("step %s: the task has not begun after %s", step, wait)
-				}
+// 0.14.0 named no boot, and after a suspend of eight hours its clock was that far behind.
+func TestUpgradeWithASlewedClock(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newClockWorld(t)
+		w.cfg.Machine = Machine{}
+		l := w.boot()
+		now := work.TimeOf(time.Now())
+		job := l.submit(limited(4 * time.Hour))
+		before := w.book(l, now.Add(20*time.Hour))
+		converted := now.Add(11*time.Hour + 100*time.Millisecond) // It would have read that ten hours after the suspend.
+		w.book(l, converted)
+		deferred := spec("0", "1s")
+		deferred.Begin = converted
+		waiting := l.submit(deferred)
+		must(t, l.end())
+
+		w.offset.Store(int64(8 * time.Hour))
+		after(time.Minute)
+		w.cfg.Machine = Machine{BootID: "0", Uptime: w.uptime, Downtime: time.Minute}
+		l = w.start()
+		after(2 * time.Minute)
+		l.Inspect(func(e *engine.Engine) {
+			if task := e.Task(job); !task.IsRunning() || task.RunTime(e.Now()) > 4*time.Minute {
+				t.Errorf("the job is %s, after %s", task.State, task.RunTime(e.Now()))
 			}
-			if err := l.end(); err != nil {
-				t.Error(err)
+			isAsGiven := func(at work.Time) bool { return at.Sub(now.Add(18*time.Hour)).Abs() < 10*time.Second }
+			if b := e.Bookings(); !isAsGiven(b[0].From) || b[0].To.Sub(b[0].From) != time.Hour || b[1].From != before.From {
+				t.Errorf("the bookings are %+v", b)
+			}
+			if begin := e.Task(waiting).Spec.Begin; !isAsGiven(begin) {
+				t.Errorf("the deferred task begins at %s", begin.Text())
 			}
 		})
-	}
+		l.checkConsistent()
+		must(t, l.end())
+	})
 }

@@ -16,7 +16,6 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
-	"math"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -38,6 +37,7 @@ type Config struct {
 	Watcher       Watcher              // optional
 	SnapshotEvery int                  // facts between snapshots; default 20,000
 	Log           *slog.Logger
+	Machine       Machine
 
 	// Trace returns the TRACEPARENT of an attempt, given the submitter's. If it is nil, the submitter's is used.
 	Trace func(task work.TaskID, epoch uint32, parent string) string
@@ -56,9 +56,8 @@ type Loop struct {
 	writer *Writer
 	feed   feed
 
-	clock   atomic.Pointer[clock] // as of the last batch; nil unless the loop was started
-	wall    func() time.Time      // replaced in tests
-	started time.Time
+	clock atomic.Pointer[clock] // nil unless the loop was started
+	wall  func() time.Time      // replaced in tests
 
 	scaling   sync.Map // pools with a scale-out call in flight
 	samples   sync.Map // the latest []driver.Sample of each site
@@ -89,7 +88,7 @@ func Open(ctx context.Context, cfg Config) (*Loop, error) {
 		done:   make(chan struct{}),
 		feed:   feed{last: w.seq, changed: make(chan struct{})},
 	}
-	l.state.ReadClocks = l.readClocks
+	l.state.ReadClock = l.now
 	l.Reader = query.NewReader(&l.state)
 	l.setQueryState(w)
 	l.view.Store(l.takeView())
@@ -128,8 +127,7 @@ func (l *Loop) Err() error {
 // run must not defer its cleanup. After a panic the lock is still held, and waiting for a goroutine that
 // needs it would hang the process instead of ending it.
 func (l *Loop) run(ctx context.Context) error {
-	l.started = time.Now()
-	l.clock.Store(new(newClock(l.writer.Engine.Now(), work.TimeOf(l.wall()))))
+	l.startClock()
 	l.post(ctx, engine.ResendAfterRecovery{}) // The engine resends the commands that a restart may have lost.
 	if l.cfg.Pools != nil {
 		l.post(ctx, engine.AdminChange{Change: engine.SetPools{Pools: l.cfg.Pools}})
@@ -187,12 +185,13 @@ func (l *Loop) processEvents(ctx context.Context) error {
 
 // commit applies a batch, sends its replies and commands, and returns the time until the engine's next deadline.
 func (l *Loop) commit(ctx context.Context, batch []request) (time.Duration, error) {
+	l.state.Lock()
+	at, batch := l.advanceClock(batch)
 	evs := make([]engine.Event, len(batch))
 	for i, r := range batch {
 		evs[i] = r.ev
 	}
-	l.state.Lock()
-	out, err := l.writer.Apply(context.WithoutCancel(ctx), l.advanceClock(), evs...)
+	out, err := l.writer.Apply(context.WithoutCancel(ctx), at, evs...)
 	if err != nil {
 		l.failure.Store(work.Unavailablef(
 			"%s: the server is stopping, and the request may or may not have been stored", err))
@@ -227,11 +226,7 @@ func (l *Loop) commit(ctx context.Context, batch []request) (time.Duration, erro
 	if !hasDeadline {
 		return time.Hour, nil
 	}
-	wait := max(deadline.Sub(now), 0)
-	if l.readClocks().Offset < 0 { // The engine's clock runs fast.
-		wait = time.Duration(math.Ceil(float64(wait) / (1 + query.Slew)))
-	}
-	return wait, nil
+	return max(deadline.Sub(now), 0), nil
 }
 
 // dispatch performs the side effects of a committed batch.

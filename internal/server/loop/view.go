@@ -74,13 +74,14 @@ func (l *Loop) View() *View { return l.view.Load() }
 func (l *Loop) publishViews(ctx context.Context) {
 	tick := time.NewTicker(publishEvery)
 	defer tick.Stop()
-	var offset time.Duration
 	for {
-		offset = l.logClockStep(offset)
 		select {
 		case <-ctx.Done():
 			return
 		case <-tick.C:
+		}
+		if l.hasStepped() {
+			l.post(ctx, engine.Tick{})
 		}
 		if l.viewStale.Swap(false) {
 			l.publishView()

@@ -19,7 +19,14 @@ import (
 func (m *Metrics) Commit(c loop.Commit) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.committed = max(m.committed, c.At)
+	m.committed = c.At
+	for _, ev := range c.Events {
+		if set, ok := ev.Fact.(engine.ClockSet); ok {
+			for gpu, until := range m.quarantinedUntil {
+				m.quarantinedUntil[gpu] = until.Add(set.Step)
+			}
+		}
+	}
 	if c.Requests > 0 {
 		m.vecs.step.WithLabelValues().Observe(c.StepTime.Seconds() / float64(c.Requests))
 	}
@@ -212,6 +219,12 @@ func (s *staticUse) accrue(at work.Time) {
 	}
 }
 
+// steady converts a recent wall time to the time that has passed, so that no counter counts a step of the clock.
+func (m *Metrics) steady(at work.Time) work.Time {
+	now, began := time.Now(), work.TimeOf(m.began)
+	return max(began, began.Add(now.Sub(m.began)-max(work.TimeOf(now).Sub(at), 0)))
+}
+
 // ensurePool returns the static usage of a pool, and creates the entry if necessary. Only pools with an entry export
 // queue and savings series.
 func (m *Metrics) ensurePool(name string) *staticUse {
@@ -226,7 +239,7 @@ func (m *Metrics) addStatic(t *lifecycle.Task, sign int, at work.Time) {
 	if t.Lease != nil {
 		p := m.ensurePool(t.Spec.Pool)
 		whole := t.Spec.Request.WholeGPUs()
-		p.accrue(at)
+		p.accrue(m.steady(at))
 		p.gpus += sign * whole.GPUs * whole.MemberCount()
 	}
 }

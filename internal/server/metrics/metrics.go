@@ -11,6 +11,7 @@ import (
 	"runtime"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/collectors"
@@ -61,6 +62,7 @@ type Metrics struct {
 	gpuTime gpuTimeTotals
 	gpus    gpuCache
 
+	began            time.Time
 	committed        work.Time             // the engine's clock at the newest commit
 	pools            map[string]*staticUse // what each pool would use under static allocation
 	gpuModels        []string              // by GPU
@@ -80,6 +82,7 @@ func New(o Options, tasks *lifecycle.Tracker) *Metrics {
 		tenants:          labelLimiter{limit: o.MaxTenants},
 		view:             &loop.View{},
 		pools:            map[string]*staticUse{},
+		began:            time.Now(),
 		quarantinedUntil: map[int]work.Time{},
 	}
 	tasks.Observe(m.countFact)
@@ -143,7 +146,7 @@ func (m *Metrics) Seed(v *loop.View) {
 func (m *Metrics) Published(v *loop.View) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.gpuTime.accrue(m.view, v.At, &m.tenants)
+	m.gpuTime.accrue(m.view, m.steady(v.At), &m.tenants)
 	m.view = v
 }
 

@@ -203,7 +203,7 @@ func (m *Metrics) collectTenants(s sink, waiting map[string]int, now work.Time) 
 		x.guarantee += t.GuaranteeGPUs
 		all[name] = x
 	}
-	m.gpuTime.accrue(m.view, now, &m.tenants)
+	m.gpuTime.accrue(m.view, m.steady(now), &m.tenants)
 	used := m.gpuTime.byTenant
 	for name, x := range all {
 		s.gauge(m.state.tenantHeld, x.held, name)
@@ -241,7 +241,7 @@ func (m *Metrics) collectOverdue(s sink, tasks map[work.TaskID]*lifecycle.Task, 
 // from start to end.
 func (m *Metrics) collectSavings(s sink, now work.Time) {
 	for name, p := range m.pools {
-		p.accrue(now)
+		p.accrue(m.steady(now))
 		s.gauge(m.state.static, float64(p.gpus), name)
 		s.counter(m.state.staticSeconds, p.seconds, name)
 	}

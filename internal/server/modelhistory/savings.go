@@ -61,14 +61,18 @@ type ledger struct {
 	changed  bool
 }
 
-// today returns today's record and marks the ledger as changed. If the clock was set back, it returns the latest
-// record.
+// today returns today's record and marks the ledger as changed. Later records exist if the clock was set back.
 func (l *ledger) today(now time.Time) *apitype.ModelSavings {
-	if today := now.UTC().Format(time.DateOnly); len(l.Days) == 0 || l.Days[len(l.Days)-1].Day < today {
-		l.Days = appendBounded(l.Days, apitype.ModelSavings{Day: today}, accounting.RetentionDays)
+	today := now.UTC().Format(time.DateOnly)
+	i, found := slices.BinarySearchFunc(l.Days, today, func(d apitype.ModelSavings, day string) int { return cmp.Compare(d.Day, day) })
+	if !found {
+		l.Days = slices.Insert(l.Days, i, apitype.ModelSavings{Day: today})
+		if i >= accounting.RetentionDays {
+			l.Days, i = l.Days[1:], i-1
+		}
 	}
 	l.changed = true
-	return &l.Days[len(l.Days)-1]
+	return &l.Days[i]
 }
 
 // Load reads the file that Save writes, unless its name is empty. It returns the models' stored demand.

@@ -77,6 +77,9 @@ func (c *Controller) Observe(e *engine.Engine, at work.Time, f engine.Fact) erro
 		return nil
 	}
 	if c.rollout.Running() {
+		if set, ok := f.(engine.ClockSet); ok {
+			work.Shift(set.Step, &c.rollout.Until)
+		}
 		c.rollout.count(e, at, f)
 	}
 	return nil

@@ -225,9 +225,9 @@ func (w *watch) watchExit(req work.Command) {
 }
 
 // hasMissed reports whether a program exited while no server was watching. A shorter delay than a minute may be only the
-// difference between a node's clock and ours.
+// difference between a node's clock and ours. An exit lies in the future if the clock was set back after it.
 func (w *watch) hasMissed(exit time.Time) bool {
-	return exit.Before(w.began) || time.Since(exit) > time.Minute
+	return exit.Before(w.began) || time.Since(exit).Abs() > time.Minute
 }
 
 // pollGPUs periodically reports the inventory and the utilization.

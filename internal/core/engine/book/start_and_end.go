@@ -28,6 +28,15 @@ func (bp *Policy) End(b *booking.Entry, reason string) {
 	bp.release(b, state.BookingEnded{ID: b.ID, Tenant: b.Tenant, Reason: reason})
 }
 
+// RestoreMissed books again what a wrong clock has ended, once that is set back.
+func (bp *Policy) RestoreMissed() {
+	for _, b := range bp.bookings.Missed() {
+		if b.To > bp.Now && len(bp.bookings.GPUs(b)) > 0 && !bp.bookings.Conflicts(&b.Booking) {
+			bp.Emit(state.Booked{Booking: b.Booking})
+		}
+	}
+}
+
 // release emits f, a fact (journal record) that ends or shrinks a booking. External programs that lease the booked GPUs
 // may have been asked to give them back, and release withdraws the requests that are no longer needed.
 func (bp *Policy) release(b *booking.Entry, f state.Fact) {
@@ -58,7 +67,7 @@ func (bp *Policy) Review(b *booking.Entry) {
 		bp.warnConflictingTasks(b)
 		reviewed.ReviewAt = b.From
 	case bp.Now >= b.To:
-		bp.End(b, "it reached its end time")
+		bp.release(b, state.BookingEnded{ID: b.ID, Tenant: b.Tenant, Reason: "it reached its end time", Missed: bp.Now > b.To.Add(time.Minute)})
 		return
 	case len(unused) == 0 || b.All: // All GPUs are in use, by tasks or for maintenance.
 		reviewed.ReviewAt = bp.Now.Add(unusedTimeout)

@@ -3,6 +3,7 @@
 package booking
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"time"
@@ -31,6 +32,7 @@ type (
 		ID     uint64 `json:"id"`
 		Tenant string `json:"tenant,omitempty"` // empty in format 11 and older
 		Reason string `json:"why"`
+		Missed bool   `json:"missed,omitempty"` // no server saw its end come; see Entries.Missed
 	}
 )
 
@@ -53,6 +55,10 @@ type Entry struct {
 type Entries struct {
 	Bookings    []*Entry `json:"bookings,omitempty"` // by ID
 	LastBooking uint64   `json:"last_booking,omitempty"`
+
+	// Missed are the bookings whose end the clock has jumped over, with that moment as ReviewAt. They return if the clock
+	// is set back.
+	Missed []*Entry `json:"missed_bookings,omitempty"`
 }
 
 // Calendar holds the bookings of all pools.
@@ -73,10 +79,13 @@ func (c *Calendar) Apply(now work.Time, f any) {
 	case Booked:
 		b := c.Get(f.Booking.ID)
 		if b == nil {
-			b = &Entry{ReviewAt: max(now, f.Booking.From.Add(-Notice)), UnusedSince: f.Booking.From}
-			c.state = Entries{Bookings: append(c.state.Bookings, b), LastBooking: f.Booking.ID}
+			b = c.add(f.Booking.ID)
 		}
+		isRescheduled := b.From != f.Booking.From
 		b.Booking = f.Booking
+		if isRescheduled {
+			b.awaitStart(now)
+		}
 		c.setTimer(b)
 	case BookingReviewed:
 		b := c.Get(f.ID)
@@ -84,8 +93,27 @@ func (c *Calendar) Apply(now work.Time, f any) {
 		b.UnusedSince = f.UnusedSince
 		c.setTimer(b)
 	case BookingEnded:
+		if f.Missed {
+			c.keepMissed(now, c.Get(f.ID))
+		}
 		c.state.Bookings = slices.DeleteFunc(c.state.Bookings, func(b *Entry) bool { return b.ID == f.ID })
 	}
+}
+
+// add makes the entry of a new booking, or of a missed one that returns.
+func (c *Calendar) add(id uint64) *Entry {
+	b := &Entry{Booking: work.Booking{ID: id, From: -1}}
+	i, _ := slices.BinarySearchFunc(c.All(), id, func(o *Entry, id uint64) int { return cmp.Compare(o.ID, id) })
+	c.state.Bookings = slices.Insert(c.state.Bookings, i, b)
+	c.state.LastBooking = max(c.state.LastBooking, id)
+	c.state.Missed = slices.DeleteFunc(c.state.Missed, func(o *Entry) bool { return o.ID == id })
+	return b
+}
+
+// awaitStart schedules the first review. Its GPUs are not unused before it begins.
+func (b *Entry) awaitStart(now work.Time) {
+	b.ReviewAt = max(now, b.From.Add(-Notice))
+	b.UnusedSince = max(now, b.From)
 }
 
 // setTimer schedules the engine's next check of a booking. The timer carries the booking's ID in Owner.Task.

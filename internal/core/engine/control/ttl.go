@@ -71,6 +71,14 @@ func (tt *TTLPolicy) RestartTTLs() {
 	}
 }
 
+// Shift follows a step of the clock, which no stopwatch counts.
+func (tt *TTLPolicy) Shift(by time.Duration) {
+	work.Shift(by, &tt.NextUpdate)
+	for _, w := range tt.Stopwatches { // map order is irrelevant: the stopwatches are independent
+		work.Shift(by, &w.Since)
+	}
+}
+
 // UpdateTTLs starts and stops the stopwatches at the end of a Step.
 func (tt *TTLPolicy) UpdateTTLs() {
 	for t := range tt.pools.TTLPending.Drain {

@@ -29,6 +29,7 @@ import (
 type Env struct {
 	Cfg          Config
 	Now          work.Time
+	Clock        Clock
 	Cluster      *placement.Cluster // inventory maintains its hardware, LeaseStore its allocations
 	Tasks        taskIndex          // maintained by TaskStore
 	Arrays       arrayIndex         // maintained by TaskStore

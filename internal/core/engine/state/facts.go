@@ -369,7 +369,7 @@ var FactTypes, taskFields = indexFacts(
 	Resuming{}, Resumed{}, MoveFailed{}, SizeSet{}, RestartPlanned{}, RestartCancelled{}, Resizing{}, Resized{},
 	ModeSet{}, ShadowDecision{}, SpecChanged{}, Warned{}, TerminalAttached{}, TasksPurged{}, Booked{},
 	BookingReviewed{}, BookingEnded{}, ModelDefinitionSet{}, StartTimeReached{}, WebhookFinished{}, PodBindingChanged{},
-	StatusNoted{}, NodeSetChanged{}, FloorSet{}, ClaimChanged{}, PutAtRisk{},
+	StatusNoted{}, NodeSetChanged{}, FloorSet{}, ClaimChanged{}, PutAtRisk{}, ClockSet{},
 )
 
 func indexFacts(facts ...Fact) (map[string]reflect.Type, map[reflect.Type][]int) {

@@ -24,6 +24,7 @@ type Snapshot struct {
 type SmallState struct {
 	Version int         `json:"version"`
 	Now     work.Time   `json:"now"`
+	Clock   Clock       `json:"clock,omitzero"`
 	LastID  work.TaskID `json:"last_id"`
 	Pools   []work.Pool `json:"pools"`
 	// Demand is each pool's recent requests, in the order of Pools. Placement depends on it.

@@ -6,6 +6,8 @@ package timer
 
 import (
 	"cmp"
+	"slices"
+	"time"
 
 	"github.com/gpupool/gpupool/internal/core/work"
 )
@@ -90,4 +92,14 @@ func (q *Heap) Pop() Timer {
 		h[i], h[least] = h[least], h[i]
 		i = least
 	}
+}
+
+// Shift follows a step of the clock. The timers of appointments stay.
+func (q *Heap) Shift(by time.Duration) {
+	for i, t := range q.timers {
+		if t.Kind != Booking && t.Kind != Begin {
+			work.Shift(by, &q.timers[i].At)
+		}
+	}
+	slices.SortFunc(q.timers, Timer.Compare) // A sorted list is a heap.
 }

@@ -186,8 +186,7 @@ func (st *State) addSchedule(out *apitype.Task, t *engine.Task) {
 	out.LimitWarning = t.WarningAt(st.liveNow())
 	out.Estimate = formatDuration(s.Estimate)
 	out.Checkpoint = formatDuration(s.CheckpointInterval)
-	clocks := st.clocks()
-	out.Deadline = knownTime(clocks.ToWall(s.Deadline))
+	out.Deadline = knownTime(s.Deadline)
 	if !s.IsExternalLease() { // An external lease has no program that gpupool runs.
 		out.Forecast = forecastOf(t)
 	}
@@ -198,7 +197,7 @@ func (st *State) addSchedule(out *apitype.Task, t *engine.Task) {
 	out.RerunOf = uint64(t.RerunOf)
 	out.RerunAs = uint64(t.RerunTask)
 	out.RunsUntil = knownTime(t.RunDeadline())
-	out.Begin = knownTime(clocks.ToWall(s.Begin))
+	out.Begin = knownTime(s.Begin)
 	out.AfterFailure = IDs(s.AfterFailure)
 	out.AfterEach = IDs(s.AfterEach)
 	out.LimitPerAttempt = s.LimitPerAttempt

@@ -29,11 +29,11 @@ func (r Reader) BookingOutlook() (out apitype.BookingOutlook) {
 		heldUntil = append(heldUntil, until)
 	}
 	out.GPUs = len(heldUntil)
-	bookings, clocks := st.Bookings(), st.clocks()
-	first := clocks.ToWall(now).Std().Truncate(time.Hour)
+	bookings := st.Bookings()
+	first := now.Std().Truncate(time.Hour)
 	for hour := range outlookHours {
 		taken, booked := apitype.TakenGPUs{From: first.Add(time.Duration(hour) * time.Hour)}, map[int]bool{}
-		from := clocks.ToEngine(work.TimeOf(taken.From))
+		from := work.TimeOf(taken.From)
 		for _, until := range heldUntil {
 			if until > max(from, now) {
 				taken.Held++

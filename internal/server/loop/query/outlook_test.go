@@ -14,7 +14,7 @@ func TestOutlookTellsTimeLimitsOnlyToTheHour(t *testing.T) {
 
 	f := newFixture(t, newHost("h", 4))
 	midnight := f.now.Std()
-	f.state.ReadClocks = func() Clocks { return Clocks{Wall: f.now} }
+	f.state.ReadClock = func() work.Time { return f.now }
 	f.submit("2", work.Spec{MaxRuntime: 90 * time.Minute})
 	f.submit("1", work.Spec{})
 	for _, minutes := range []int{1, 29, 31, 59} { // Hours that began at the request would change at 30.

@@ -231,7 +231,6 @@ func (r Reader) Bookings(scope Scope) (all []apitype.Booking) {
 	st := r.lock()
 	defer st.Unlock()
 	for _, b := range st.Bookings() {
-		from, to := r.Clocks().ToWall(b.From), r.Clocks().ToWall(b.To)
 		problem := b.Problem()
 		if scope.Includes(b.Tenant) {
 			problem = b.ProblemForOwner()
@@ -239,7 +238,7 @@ func (r Reader) Bookings(scope Scope) (all []apitype.Booking) {
 				problem = strings.TrimPrefix(problem+"; "+note, "; ")
 			}
 		}
-		all = append(all, apitype.Booking{ID: b.ID, Tenant: b.Tenant, Pool: b.Pool, GPUs: b.GPUs, From: from.Std(), To: to.Std(),
+		all = append(all, apitype.Booking{ID: b.ID, Tenant: b.Tenant, Pool: b.Pool, GPUs: b.GPUs, From: b.From.Std(), To: b.To.Std(),
 			All: b.All, Kind: st.KindOfBooking(&b), Problem: problem})
 	}
 	return all

@@ -28,7 +28,7 @@ type State struct {
 	Rollouts *rollout.Controller
 	Use      usehistory.History // It has a lock of its own.
 
-	ReadClocks func() Clocks // nil means that they agree
+	ReadClock func() work.Time // the engine's; nil means the wall clock
 
 	positions listedPositions
 
