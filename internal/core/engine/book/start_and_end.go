@@ -61,7 +61,7 @@ func (bp *Policy) Review(b *booking.Entry) {
 	})
 
 	reviewed := state.BookingReviewed{ID: b.ID, UnusedSince: b.UnusedSince}
-	unusedSince := max(b.UnusedSince, bp.RecoveryGraceEnd) // server downtime is not held against the tenant
+	expired, nextExpiry := bp.unusedThroughout(b, unused, unusedTimeout)
 	switch {
 	case bp.Now < b.From: // the notice period
 		bp.warnConflictingTasks(b)
@@ -75,17 +75,19 @@ func (bp *Policy) Review(b *booking.Entry) {
 	case b.UnusedSince == 0: // Some are newly unused: start the timeout.
 		reviewed.ReviewAt = bp.Now.Add(unusedTimeout)
 		reviewed.UnusedSince = bp.Now
-	case bp.Now < unusedSince.Add(unusedTimeout): // The timeout is still running.
-		reviewed.ReviewAt = unusedSince.Add(unusedTimeout)
-	case len(unused) == len(b.GPUs): // The timeout has passed, and no GPU is in use.
+	case len(expired) == 0: // The timeout is still running.
+		reviewed.ReviewAt = nextExpiry
+	case len(expired) == len(b.GPUs):
 		bp.End(b, "unused for "+work.FormatDuration(unusedTimeout))
 		return
-	default: // The timeout has passed: keep only the GPUs in use.
+	default: // Keep only the GPUs that were used within the timeout.
 		shrunk := b.Booking
-		shrunk.Shrink(unused, "unused for "+work.FormatDuration(unusedTimeout))
+		shrunk.Shrink(expired, "unused for "+work.FormatDuration(unusedTimeout))
 		bp.release(b, state.Booked{Booking: shrunk})
-		reviewed.ReviewAt = bp.Now.Add(unusedTimeout)
-		reviewed.UnusedSince = 0
+		reviewed.ReviewAt = min(nextExpiry, bp.Now.Add(unusedTimeout))
+		if len(expired) == len(unused) {
+			reviewed.UnusedSince = 0
+		}
 	}
 
 	if bp.Now >= b.From && slices.ContainsFunc(bp.lifecycle.ConflictingLeases(b), (*state.Lease).Waking) {
@@ -97,6 +99,20 @@ func (bp *Policy) Review(b *booking.Entry) {
 		bp.evictConflictingTasks(b)
 	}
 	bp.pools.RequestPass(bp.pools.ByName[b.Pool])
+}
+
+// unusedThroughout returns those of a booking's unused GPUs that its tenant has not had within the timeout, and when that
+// is true of the next. Server downtime is not held against the tenant.
+func (bp *Policy) unusedThroughout(b *booking.Entry, unused []int, timeout time.Duration) (expired []int, next work.Time) {
+	next = state.Never
+	for _, n := range unused {
+		if at := max(b.UnusedSince, b.ReleasedAt[n], bp.RecoveryGraceEnd).Add(timeout); at <= bp.Now {
+			expired = append(expired, n)
+		} else {
+			next = min(next, at)
+		}
+	}
+	return expired, next
 }
 
 func (bp *Policy) warnConflictingTasks(b *booking.Entry) {

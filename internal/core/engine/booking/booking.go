@@ -49,6 +49,9 @@ type Entry struct {
 	work.Booking
 	ReviewAt    work.Time `json:"look"`            // when it is next reviewed
 	UnusedSince work.Time `json:"empty,omitempty"` // since when some of its GPUs have been unused, or 0
+
+	// ReleasedAt is when its tenant last left each GPU since it began. A review cannot see a task that came and went.
+	ReleasedAt map[int]work.Time `json:"released,omitempty"`
 }
 
 // Entries is the calendar's part of a snapshot.
@@ -82,6 +85,7 @@ func (c *Calendar) Apply(now work.Time, f any) {
 			b = c.add(f.Booking.ID)
 		}
 		isRescheduled := b.From != f.Booking.From
+		b.passOnUse(f.Booking.GPUs)
 		b.Booking = f.Booking
 		if isRescheduled {
 			b.awaitStart(now)
@@ -114,6 +118,37 @@ func (c *Calendar) add(id uint64) *Entry {
 func (b *Entry) awaitStart(now work.Time) {
 	b.ReviewAt = max(now, b.From.Add(-Notice))
 	b.UnusedSince = max(now, b.From)
+	b.ReleasedAt = nil
+}
+
+// NoteRelease records that a tenant's task has left some GPUs.
+func (c *Calendar) NoteRelease(now work.Time, tenant string, held []work.Slice) {
+	for _, b := range c.All() {
+		for _, s := range held {
+			if b.Tenant == tenant && now > b.From && slices.Contains(b.GPUs, s.GPU) {
+				if b.ReleasedAt == nil {
+					b.ReleasedAt = map[int]work.Time{}
+				}
+				b.ReleasedAt[s.GPU] = now
+			}
+		}
+	}
+}
+
+// passOnUse lets the GPUs to which a booking moves count as used when those that they replace were.
+func (b *Entry) passOnUse(to []int) {
+	var latest work.Time
+	for _, n := range b.GPUs {
+		if !slices.Contains(to, n) {
+			latest = max(latest, b.ReleasedAt[n])
+			delete(b.ReleasedAt, n)
+		}
+	}
+	for _, n := range to {
+		if latest != 0 && !slices.Contains(b.GPUs, n) {
+			b.ReleasedAt[n] = latest
+		}
+	}
 }
 
 // setTimer schedules the engine's next check of a booking. The timer carries the booking's ID in Owner.Task.

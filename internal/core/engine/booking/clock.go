@@ -19,6 +19,9 @@ func (c *Calendar) FollowClock(now work.Time, step time.Duration) {
 		case b.From <= earlier: // It has begun by both clocks.
 			work.Shift(step, &b.UnusedSince, &b.ReviewAt)
 			b.ReviewAt = min(b.ReviewAt, b.To)
+			for n, at := range b.ReleasedAt { // map order is irrelevant: the GPUs are independent
+				b.ReleasedAt[n] = at.Add(step)
+			}
 		case b.From > later && b.From.Add(-Notice) <= earlier: // Its notice stands.
 			b.ReviewAt = max(b.ReviewAt, now)
 		default:

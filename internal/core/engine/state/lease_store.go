@@ -5,6 +5,7 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/gpupool/gpupool/internal/core/engine/booking"
 	"github.com/gpupool/gpupool/internal/core/engine/inventory"
 	"github.com/gpupool/gpupool/internal/core/engine/quota"
 	"github.com/gpupool/gpupool/internal/core/engine/timer"
@@ -22,6 +23,7 @@ type LeaseStore struct {
 	*Env
 	inventory *inventory.Inventory
 	quota     *quota.Ledger
+	bookings  *booking.Calendar
 	deadlines *Deadlines
 	pools     *PoolStore
 
@@ -261,6 +263,7 @@ func (en *Env) KindOf(p *Part) string {
 func (ls *LeaseStore) deallocate(l *Lease, member int) {
 	ls.charge(l, l.Parts[member], -1)
 	ls.Cluster.Free(l.Owner(member), l.Parts[member].Part)
+	ls.bookings.NoteRelease(ls.Now, l.Tenant(), l.Parts[member].Slices)
 }
 
 // charge adds a part to its tenant's usage (sign 1) or removes it (-1), unless its host is down.

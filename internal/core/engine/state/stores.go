@@ -63,6 +63,7 @@ func NewStores(en *Env) *Stores {
 		Env:              en,
 		inventory:        s.Inventory,
 		quota:            s.Quota,
+		bookings:         s.Bookings,
 		deadlines:        s.Deadlines,
 		pools:            s.Pools,
 		ByKey:            map[work.Owner]*Lease{},
