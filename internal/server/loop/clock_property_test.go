@@ -16,7 +16,7 @@ import (
 	"github.com/gpupool/gpupool/internal/server/accounting"
 )
 
-func must(t *testing.T, err error) {
+func mustSucceed(t *testing.T, err error) {
 	t.Helper()
 	if err != nil {
 		t.Fatal(err)
@@ -55,14 +55,14 @@ func (w *clockWorld) uptime() time.Duration { return time.Since(w.began) }
 func (w *clockWorld) boot() *runningLoop {
 	l := w.start()
 	_, err := l.Apply(w.t.Context(), engine.SetTenant{Tenant: work.Tenant{Name: "a"}})
-	must(w.t, err)
+	mustSucceed(w.t, err)
 	after(6 * time.Second)
 	return l
 }
 
 func (w *clockWorld) book(l *runningLoop, from work.Time) work.Booking {
 	id, err := l.Apply(w.t.Context(), engine.Book{Tenant: "a", Pool: "p", GPUs: 1, From: from, Duration: time.Hour})
-	must(w.t, err)
+	mustSucceed(w.t, err)
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.bookings[uint64(id)] = work.Booking{From: from, To: from.Add(time.Hour)}
@@ -110,7 +110,7 @@ func (w *clockWorld) Commit(c Commit) {
 
 // check needs a server that has run for longer than its grace period.
 func (w *clockWorld) check(l *runningLoop) {
-	must(w.t, l.Ping(w.t.Context()))
+	mustSucceed(w.t, l.Ping(w.t.Context()))
 	synctest.Wait()
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -169,7 +169,7 @@ func (w *clockWorld) disturb(l *runningLoop, rng *rand.Rand) *runningLoop {
 		step()
 		return l
 	}
-	must(w.t, l.end())
+	mustSucceed(w.t, l.end())
 	after(time.Duration(rng.IntN(600)) * time.Second)
 	switch kind {
 	case 1:
@@ -181,7 +181,7 @@ func (w *clockWorld) disturb(l *runningLoop, rng *rand.Rand) *runningLoop {
 		w.offset.Add(wrong)
 		l = w.start()
 		synctest.Wait()
-		must(w.t, l.end())
+		mustSucceed(w.t, l.end())
 		w.offset.Add(-wrong)
 	}
 	return w.start()
@@ -211,7 +211,7 @@ func TestDrawnClocks(t *testing.T) {
 					w.check(l)
 				}
 				l.checkConsistent()
-				must(t, l.end())
+				mustSucceed(t, l.end())
 			})
 		})
 	}

@@ -102,7 +102,7 @@ func TestUpgradeWithASlewedClock(t *testing.T) {
 		deferred := spec("0", "1s")
 		deferred.Begin = converted
 		waiting := l.submit(deferred)
-		must(t, l.end())
+		mustSucceed(t, l.end())
 
 		w.offset.Store(int64(8 * time.Hour))
 		after(time.Minute)
@@ -122,6 +122,6 @@ func TestUpgradeWithASlewedClock(t *testing.T) {
 			}
 		})
 		l.checkConsistent()
-		must(t, l.end())
+		mustSucceed(t, l.end())
 	})
 }

@@ -74,7 +74,16 @@ func (tt *TTLPolicy) RestartTTLs() {
 // Shift follows a step of the clock, which no stopwatch counts.
 func (tt *TTLPolicy) Shift(by time.Duration) {
 	work.Shift(by, &tt.NextUpdate)
-	for _, w := range tt.Stopwatches { // map order is irrelevant: the stopwatches are independent
+	all := map[*state.Stopwatch]bool{}
+	for _, w := range tt.Stopwatches { // map order is irrelevant: a set
+		all[w] = true
+	}
+	for _, t := range tt.Tasks { // map order is irrelevant: a set
+		if t.TTL.Stopwatch != nil { // Its sub-queue may be gone.
+			all[t.TTL.Stopwatch] = true
+		}
+	}
+	for w := range all { // map order is irrelevant: the stopwatches are independent
 		work.Shift(by, &w.Since)
 	}
 }
