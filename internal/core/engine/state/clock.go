@@ -72,14 +72,15 @@ func (s *Stores) ApplyClockSet(f ClockSet) {
 	s.Quota.Shift(f.Step)
 	s.Bookings.FollowClock(en.Now, f.Step)
 	for _, p := range s.Pools.All {
-		p.shift(f.Step)
+		s.Pools.shift(p, f.Step)
 	}
 	for _, l := range s.Leases.ByKey { // map order is irrelevant: the leases are independent
 		l.shift(f.Step)
 	}
 	for _, t := range en.Tasks { // map order is irrelevant: the tasks are independent
 		if !t.HasEnded() {
-			t.shift(f.Step)
+			s.TaskStore.shift(t, f.Step)
+			s.Leases.shiftMoves(t, f.Step)
 		}
 	}
 	s.TaskStore.keepAppointments()
@@ -101,12 +102,11 @@ func (ts *TaskStore) keepAppointments() {
 }
 
 // shift replaces what a snapshot or a fact may share.
-func (t *Task) shift(by time.Duration) {
-	work.Shift(by, &t.Submitted, &t.EligibleSince, &t.StartedAt, &t.CheckpointedAt, &t.DetachedAt, &t.LastMovedAt,
+func (*TaskStore) shift(t *Task, by time.Duration) {
+	work.Shift(by, &t.Submitted, &t.EligibleSince, &t.StartedAt, &t.CheckpointedAt, &t.DetachedAt,
 		&t.AnnouncedDeadlines.RunDeadline, &t.AnnouncedDeadlines.IdleDeadline, &t.Backfill.Until,
 		&t.QueuedAt, &t.FirstSince, &t.LegacyDue, &t.Utilisation.Since, &t.SortKey, &t.Item.SortKey,
 		&t.NextPreemptAt, &t.FailedSearch.Until, &t.TTL.QueuedAt, &t.TTL.Due, &t.ExpectedEnd, &t.PredictedAt)
-	t.Restarts = work.Shifted(by, t.Restarts)
 	if t.PlannedRestart != nil {
 		t.PlannedRestart = new(*t.PlannedRestart)
 		work.Shift(by, &t.PlannedRestart.At)
@@ -114,6 +114,11 @@ func (t *Task) shift(by time.Duration) {
 	if t.Window != nil {
 		t.Window.Shift(by)
 	}
+}
+
+func (*LeaseStore) shiftMoves(t *Task, by time.Duration) {
+	work.Shift(by, &t.LastMovedAt)
+	t.Restarts = work.Shifted(by, t.Restarts)
 }
 
 func (l *Lease) shift(by time.Duration) {
@@ -124,7 +129,7 @@ func (l *Lease) shift(by time.Duration) {
 	}
 }
 
-func (p *Pool) shift(by time.Duration) {
+func (*PoolStore) shift(p *Pool, by time.Duration) {
 	work.Shift(by, &p.NextResizeAt, &p.ScaleOutAt)
 	p.Preemptions = work.Shifted(by, p.Preemptions)
 	p.Restarts = work.Shifted(by, p.Restarts)
