@@ -2244,6 +2244,10 @@ components:
           type: string
         tenant:
           type: string
+        tenant_created:
+          description: When its tenant was created, which tells that from a removed one of the same name
+          format: date-time
+          type: string
         total_s:
           format: double
           type: number
