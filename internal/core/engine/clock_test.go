@@ -121,7 +121,8 @@ func TestEveryTimeIsShiftedOrStays(t *testing.T) {
 func TestStepsOfTheClockKeepTheInvariants(t *testing.T) {
 	for seed := range uint64(20) {
 		playWithSteps(t, seed, func(w *world) error {
-			step := pick(w, time.Second, time.Minute, 8*time.Hour, 3*year) * pick[time.Duration](w, 1, -1)
+			step := pick(w, time.Second, time.Minute, 8*time.Hour, 3*year)
+			step = pick(w, step, -step)
 			w.now = w.now.Add(step)
 			return w.step(SetClock{ClockSet: ClockSet{Step: step}})
 		})
