@@ -3,6 +3,7 @@
 package booking
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"time"
@@ -31,6 +32,7 @@ type (
 		ID     uint64 `json:"id"`
 		Tenant string `json:"tenant,omitempty"` // empty in format 11 and older
 		Reason string `json:"why"`
+		Missed bool   `json:"missed,omitempty"` // no server saw its end come; see Entries.Missed
 	}
 )
 
@@ -47,12 +49,19 @@ type Entry struct {
 	work.Booking
 	ReviewAt    work.Time `json:"look"`            // when it is next reviewed
 	UnusedSince work.Time `json:"empty,omitempty"` // since when some of its GPUs have been unused, or 0
+
+	// ReleasedAt is when its tenant last left each GPU since it began. A review cannot see a task that came and went.
+	ReleasedAt map[int]work.Time `json:"released,omitempty"`
 }
 
 // Entries is the calendar's part of a snapshot.
 type Entries struct {
 	Bookings    []*Entry `json:"bookings,omitempty"` // by ID
 	LastBooking uint64   `json:"last_booking,omitempty"`
+
+	// Missed are the bookings whose end the clock has jumped over, with that moment as ReviewAt. They return if the clock
+	// is set back.
+	Missed []*Entry `json:"missed_bookings,omitempty"`
 }
 
 // Calendar holds the bookings of all pools.
@@ -73,10 +82,14 @@ func (c *Calendar) Apply(now work.Time, f any) {
 	case Booked:
 		b := c.Get(f.Booking.ID)
 		if b == nil {
-			b = &Entry{ReviewAt: max(now, f.Booking.From.Add(-Notice)), UnusedSince: f.Booking.From}
-			c.state = Entries{Bookings: append(c.state.Bookings, b), LastBooking: f.Booking.ID}
+			b = c.add(f.Booking.ID)
 		}
+		isRescheduled := b.From != f.Booking.From
+		b.passOnUse(f.Booking.GPUs)
 		b.Booking = f.Booking
+		if isRescheduled {
+			b.awaitStart(now)
+		}
 		c.setTimer(b)
 	case BookingReviewed:
 		b := c.Get(f.ID)
@@ -84,7 +97,57 @@ func (c *Calendar) Apply(now work.Time, f any) {
 		b.UnusedSince = f.UnusedSince
 		c.setTimer(b)
 	case BookingEnded:
+		if f.Missed {
+			c.keepMissed(now, c.Get(f.ID))
+		}
 		c.state.Bookings = slices.DeleteFunc(c.state.Bookings, func(b *Entry) bool { return b.ID == f.ID })
+	}
+}
+
+// add makes the entry of a new booking, or of a missed one that returns.
+func (c *Calendar) add(id uint64) *Entry {
+	b := &Entry{Booking: work.Booking{ID: id, From: -1}}
+	i, _ := slices.BinarySearchFunc(c.All(), id, func(o *Entry, id uint64) int { return cmp.Compare(o.ID, id) })
+	c.state.Bookings = slices.Insert(c.state.Bookings, i, b)
+	c.state.LastBooking = max(c.state.LastBooking, id)
+	c.state.Missed = slices.DeleteFunc(c.state.Missed, func(o *Entry) bool { return o.ID == id })
+	return b
+}
+
+// awaitStart schedules the first review. Its GPUs are not unused before it begins.
+func (b *Entry) awaitStart(now work.Time) {
+	b.ReviewAt = max(now, b.From.Add(-Notice))
+	b.UnusedSince = max(now, b.From)
+	b.ReleasedAt = nil
+}
+
+// NoteRelease records that a tenant's task has left some GPUs.
+func (c *Calendar) NoteRelease(now work.Time, tenant string, held []work.Slice) {
+	for _, b := range c.All() {
+		for _, s := range held {
+			if b.Tenant == tenant && now > b.From && slices.Contains(b.GPUs, s.GPU) {
+				if b.ReleasedAt == nil {
+					b.ReleasedAt = map[int]work.Time{}
+				}
+				b.ReleasedAt[s.GPU] = now
+			}
+		}
+	}
+}
+
+// passOnUse lets the GPUs to which a booking moves count as used when those that they replace were.
+func (b *Entry) passOnUse(to []int) {
+	var latest work.Time
+	for _, n := range b.GPUs {
+		if !slices.Contains(to, n) {
+			latest = max(latest, b.ReleasedAt[n])
+			delete(b.ReleasedAt, n)
+		}
+	}
+	for _, n := range to {
+		if latest != 0 && !slices.Contains(b.GPUs, n) {
+			b.ReleasedAt[n] = latest
+		}
 	}
 }
 

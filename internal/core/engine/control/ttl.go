@@ -71,6 +71,23 @@ func (tt *TTLPolicy) RestartTTLs() {
 	}
 }
 
+// Shift follows a step of the clock, which no stopwatch counts.
+func (tt *TTLPolicy) Shift(by time.Duration) {
+	work.Shift(by, &tt.NextUpdate)
+	all := map[*state.Stopwatch]bool{}
+	for _, w := range tt.Stopwatches { // map order is irrelevant: a set
+		all[w] = true
+	}
+	for _, t := range tt.Tasks { // map order is irrelevant: a set
+		if t.TTL.Stopwatch != nil { // Its sub-queue may be gone.
+			all[t.TTL.Stopwatch] = true
+		}
+	}
+	for w := range all { // map order is irrelevant: the stopwatches are independent
+		work.Shift(by, &w.Since)
+	}
+}
+
 // UpdateTTLs starts and stops the stopwatches at the end of a Step.
 func (tt *TTLPolicy) UpdateTTLs() {
 	for t := range tt.pools.TTLPending.Drain {
