@@ -19,15 +19,18 @@ import (
 // Neither systemd (systemd.io/UIDS-GIDS) nor the default login.defs(5) assigns these. The first range also exists in a
 // container that maps only 65,536 UIDs.
 const (
-	firstUID, lastUID                 = 60578, 61183
+	firstUID, lastUID                 = 60706, 61183
 	firstOverflowUID, lastOverflowUID = 65536, 99999
 )
+
+// firstOlderUID begins the range of data format 14, whose accounts stay. systemd gives its start to login screens.
+const firstOlderUID = 60578
 
 const namePrefix = "gpupool-"
 
 // IsManaged reports whether a user is a tenant's account, of this or any other server.
 func IsManaged(u work.User) bool {
-	inRange := u.UID >= firstUID && u.UID <= lastUID || u.UID >= firstOverflowUID && u.UID <= lastOverflowUID
+	inRange := u.UID >= firstOlderUID && u.UID <= lastUID || u.UID >= firstOverflowUID && u.UID <= lastOverflowUID
 	return inRange && strings.HasPrefix(u.Name, namePrefix)
 }
 
