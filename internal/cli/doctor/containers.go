@@ -10,6 +10,9 @@ import (
 // minPodmanVersion is the first version of podman that supports CDI devices.
 const minPodmanVersion = "4.1.0"
 
+// podmanWithoutSlirp is the first version of podman that cannot provide the network bridge.
+const podmanWithoutSlirp = "6.0.0"
+
 func (hc *hostChecker) checkPodman() Result {
 	if hc.lookPath("podman") == "" {
 		// installCommand takes the package names for deb and for rpm distributions.
@@ -41,6 +44,9 @@ func (hc *hostChecker) checkPodman() Result {
 			v, minPodmanVersion).withFix(hc.installCommand("podman", "podman")).withDetail(detail)
 	case !info.Host.Security.SeccompEnabled:
 		return warn("podman %s runs containers without seccomp", v).withFix("podman info --format '{{.Host.Security}}'").withDetail(detail)
+	case !lessVersion(v, podmanWithoutSlirp):
+		return warn("podman %s works, but has no slirp4netns: no task can use --network bridge", v).
+			withFix("install podman 5, or allow the network shared in podman.networks").withDetail(detail)
 	case hc.lookPath("slirp4netns") == "":
 		return warn("podman %s works, but slirp4netns is not installed: no task can use --network bridge", v).
 			withFix(hc.installCommand("slirp4netns", "slirp4netns")).withDetail(detail)

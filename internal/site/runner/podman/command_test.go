@@ -143,6 +143,17 @@ func TestBridgeWithoutItsPackage(t *testing.T) {
 	}
 }
 
+// The stand-in prints its version as podman 4.3 does.
+func TestBridgeWithPodman6(t *testing.T) {
+	r := newTestRunner(t, Options{Image: "base", Command: []string{"sh", "-c", `[ "$0" = --version ] && echo podman version 6.0.1`}})
+	if err := r.ValidateContainer(work.Container{Network: "bridge"}); err == nil || !strings.Contains(err.Error(), "has podman 6") {
+		t.Errorf("got %v, want a refusal at the submission", err)
+	}
+	if err := r.ValidateContainer(work.Container{Network: "none"}); err != nil {
+		t.Error(err)
+	}
+}
+
 func TestCDISpec(t *testing.T) {
 	r := newTestRunner(t, Options{Image: "base", Root: "/host", Toolkit: file(t, generated)})
 	edits := launch(t, r, runner.Spec{DeviceNodes: []string{"/dev/nvidia1"}, MPS: &driver.MPS{Shm: "/mps"}}).Devices.Devices[0].Edits

@@ -93,7 +93,7 @@ func (r *Runner) start(ctx context.Context, s runner.Spec, ownVolumes []work.Vol
 	}
 	s.Network = cmp.Or(s.Network, r.opts.Network)
 	if err == nil && !r.isKnown(s.ID) {
-		if err := checkNetworkInstalled(s.Network); err != nil {
+		if err := r.checkNetworkInstalled(s.Network); err != nil {
 			return err // The task is queued again, and starts once the package is there.
 		}
 	}
@@ -120,7 +120,7 @@ func (r *Runner) ValidateContainer(c work.Container) error {
 	if err := r.checkAllowed(c); err != nil || cmp.Or(c.Image, r.opts.Image) == "" {
 		return err
 	}
-	return checkNetworkInstalled(cmp.Or(c.Network, r.opts.Network))
+	return r.checkNetworkInstalled(cmp.Or(c.Network, r.opts.Network))
 }
 
 func (r *Runner) checkAllowed(c work.Container) error {
