@@ -21,6 +21,9 @@ const RequeueLabel = "slurm.requeue"
 // AskedForRequeue reports whether a job was submitted with sbatch --requeue. Slurm's default does not count as consent.
 func (s *Spec) AskedForRequeue() bool { return s.Labels[RequeueLabel] == "1" }
 
+// ForbidsRequeue reports whether a job was submitted with sbatch --no-requeue, so that its script must run at most once.
+func (s *Spec) ForbidsRequeue() bool { return s.Labels[RequeueLabel] == "0" }
+
 // RequeueAnnotation is "true" or "false" on a pod, which sets Elastic.Requeue.
 const RequeueAnnotation = "gpupool.dev/requeue"
 

@@ -129,7 +129,7 @@ func (s *supervisor) prepareStep(command []string) (func(context.Context) (statu
 func (s *supervisor) prepareScript(ctx context.Context, script []byte, args []string) (func(context.Context) (status, error), error) {
 	s.env = append(s.env, "ENVIRONMENT=BATCH")
 	restarts := s.countRestarts(ctx)
-	if restarts > 0 && s.Options.Last("requeue", "no-requeue").Name == "no-requeue" {
+	if restarts > 0 && s.forbidsRequeue() { // The server had not heard that the earlier attempt began.
 		return nil, errors.New("the job was interrupted, and --no-requeue forbids running it again")
 	}
 	if restarts > 0 {
@@ -152,6 +152,10 @@ func (s *supervisor) prepareScript(ctx context.Context, script []byte, args []st
 		}
 		return result, nil
 	}, nil
+}
+
+func (s *supervisor) forbidsRequeue() bool {
+	return s.Options.Last("requeue", "no-requeue").Name == "no-requeue"
 }
 
 // countRestarts returns how many earlier attempts ran. If the server is unreachable, it uses the epoch (the number of
@@ -266,6 +270,9 @@ func (s *supervisor) terminate(ctx context.Context) []int {
 			cause = " DUE TO TIME LIMIT"
 		}
 		s.Errorf("*** JOB %d ON %s CANCELLED AT %s%s ***", s.id, s.hosts[0], now.Format(job.TimeLayout), cause)
+		if task.State == string(work.Yielding) && s.forbidsRequeue() {
+			s.Errorf("%s", task.Reason.Message)
+		}
 	}
 	pids := processes(job.ToAll)
 	proc.Signal(syscall.SIGTERM, pids...)

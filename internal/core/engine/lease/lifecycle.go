@@ -3,6 +3,7 @@ package lease
 import (
 	"cmp"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/engine/booking"
@@ -111,6 +112,10 @@ func (lc *Lifecycle) Close(l *state.Lease, nextState work.State, reason work.Rea
 		nextState, reason = work.Failed, reason.Code.Reasonf("its host went down, and an on-end command runs at most once")
 	}
 
+	if nextState == work.Queued && failsInsteadOfRequeue(t) {
+		reason = withoutRequeue(reason)
+	}
+
 	// For any other task, such an attempt counts as interrupted, unless its lease was already closing.
 	interrupted := nextState == work.Queued && reason.Code == work.HostLost && !l.Closing && t.State != work.Starting
 	if nextState == work.Queued && t.IsRunning() {
@@ -154,7 +159,31 @@ func (lc *Lifecycle) finishClose(l *state.Lease) {
 		lc.Emit(state.StateChanged{Task: l.Task, State: work.Succeeded, Reason: reason})
 		return
 	}
-	lc.Emit(state.StateChanged{Task: l.Task, State: l.NextState, Reason: l.Reason})
+	next := l.NextState
+	if next == work.Queued && failsInsteadOfRequeue(l.OwningTask) {
+		next = work.Failed
+	}
+	lc.Emit(state.StateChanged{Task: l.Task, State: next, Reason: l.Reason})
+}
+
+// failsInsteadOfRequeue reports whether a task has run, and must not run again. It is stopped like one that is requeued, so
+// it gets its checkpoint signal, and succeeds if it turns out to have finished.
+func failsInsteadOfRequeue(t *state.Task) bool {
+	return t.Spec.ForbidsRequeue() && t.State != work.Starting
+}
+
+// withoutRequeue rewords the reason of a requeue for a task that fails instead. Such reasons end with what happens next.
+func withoutRequeue(reason work.Reason) work.Reason {
+	const ending = "; it fails, because it was submitted with --no-requeue"
+	cause := strings.TrimSuffix(reason.Msg, ending)
+	for _, next := range []string{"; it is requeued", ": it is requeued", ", at the back of the queue"} {
+		cause, _, _ = strings.Cut(cause, next)
+	}
+	if by, isOnRequest := strings.CutPrefix(cause, "requeued by "); isOnRequest {
+		cause = "stopped by " + by
+	}
+	reason.Msg = strings.Replace(cause, ", so it is requeued", "", 1) + ending
+	return reason
 }
 
 func (lc *Lifecycle) free(l *state.Lease, i int) {
