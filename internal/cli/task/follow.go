@@ -8,6 +8,7 @@ import (
 	"io"
 	"os"
 	"os/signal"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -193,10 +194,11 @@ type signalRelay struct {
 	api         *client.Client
 	id          uint64
 	stopWaiting func()
-	hasTerminal bool // SIGHUP detaches and leaves the task running.
+	hasTerminal bool // SIGHUP detaches from a task that runs, and withdraws one that waits.
 	isSalloc    bool // SIGHUP cancels the job, as in Slurm.
 
 	forwarded atomic.Int32 // the last terminating signal that was forwarded
+	withdrawn atomic.Bool  // hangUp has cancelled the task
 }
 
 // forwardSignals forwards signals until ctx ends. A program may survive Ctrl-C, as in a shell: three in quick
@@ -222,7 +224,9 @@ func (r *signalRelay) forwardSignals(ctx context.Context, signals <-chan os.Sign
 			case r.isSalloc && sig == syscall.SIGHUP:
 				r.forwarded.Store(int32(number))
 				go r.retryUnreachable(ctx, r.cancel)
-			case presses.count > interruptsToCancel || (r.hasTerminal && sig == syscall.SIGHUP):
+			case r.hasTerminal && sig == syscall.SIGHUP:
+				go r.hangUp(ctx)
+			case presses.count > interruptsToCancel:
 				r.stopWaiting()
 			case presses.count == interruptsToCancel:
 				r.forwarded.Store(int32(number))
@@ -243,6 +247,33 @@ func (r *signalRelay) forwardSignals(ctx context.Context, signals <-chan os.Sign
 			}
 		}
 	}
+}
+
+// hangUpPatience is how long a command whose terminal has closed waits for a server that restarts.
+const hangUpPatience = 10 * time.Minute
+
+// hangUp stops waiting for a task whose terminal has closed. A running one stays, so that its user can reattach. A queued
+// one is withdrawn: it would start a shell that nobody sees, and hold its GPUs.
+func (r *signalRelay) hangUp(ctx context.Context) {
+	defer r.stopWaiting()
+	ctx, cancel := context.WithTimeout(ctx, hangUpPatience)
+	defer cancel()
+	r.retryUnreachable(ctx, func(ctx context.Context) error {
+		t, err := r.api.Task(ctx, r.id)
+		if err != nil || !awaitsProgram(t) {
+			return err
+		}
+		r.forwarded.Store(int32(syscall.SIGHUP))
+		err = r.cancel(ctx)
+		r.withdrawn.Store(err == nil)
+		return err
+	})
+}
+
+// awaitsProgram reports whether no program of a task runs yet. One can be quicker than the report of its start.
+func awaitsProgram(t apitype.Task) bool {
+	mayRun := func(m apitype.Member) bool { return m.Phase != "carving" && m.Phase != "ready" }
+	return t.State == string(work.Queued) || t.State == string(work.Starting) && !slices.ContainsFunc(t.Members, mayRun)
 }
 
 // onBrokenPipe returns a function that cancels the task once, as SIGPIPE would end a local command.
@@ -284,6 +315,10 @@ func (r *signalRelay) retryUnreachable(ctx context.Context, do func(context.Cont
 
 // exitEarly is the result of run if the user did not wait for the task to end.
 func (r *signalRelay) exitEarly() error {
+	if r.withdrawn.Load() {
+		r.a.PrintErrf("task %d was withdrawn, because its terminal closed before it started\n", r.id)
+		return cmdenv.Exit(128 + int(syscall.SIGHUP))
+	}
 	r.a.PrintErrf("task %d may still be running: see gpupool show %d\n", r.id, r.id)
 	return cmdenv.Exit(128 + int(syscall.SIGINT))
 }

@@ -63,6 +63,24 @@ func TestTerminal(t *testing.T) {
 	u.ExpectExit(7)
 }
 
+func TestClosedTerminalWithdrawsOnlyAQueuedTask(t *testing.T) {
+	t.Parallel()
+	s, ctx := harness.Serve(t, "1xH100-80GB"), t.Context()
+	running := s.Terminal(ctx, t, harness.Binary(t), "run", "-it", "-e", "PS1=ready> ", "sh")
+	running.Expect("ready> ")
+	queued := s.Terminal(ctx, t, harness.Binary(t), "run", "-it", "sh")
+	queued.Expect("is queued")
+	for _, u := range []*harness.Terminal{queued, running} {
+		harness.Must(t, u.Cmd.Process.Signal(syscall.SIGHUP))
+		_ = u.Cmd.Wait() // The tasks' states tell.
+	}
+	for id, want := range map[uint64]string{1: "running", 2: "cancelled"} {
+		if task, err := s.Ready(ctx).Task(ctx, id); err != nil || task.State != want {
+			t.Errorf("task %d is %s (%v), want %s", id, task.State, err, want)
+		}
+	}
+}
+
 // lease run does not take the terminal when it runs in the background, and returns it afterwards.
 func TestLeaseTerminal(t *testing.T) {
 	t.Parallel()
