@@ -15,6 +15,7 @@ import (
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/cli/cmdenv"
+	"github.com/gpupool/gpupool/internal/cli/task/fetched"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/input"
 )
@@ -25,6 +26,7 @@ type specFlags struct {
 	fromFile       []*input.Node // scalar values taken from the job file, for error positions
 	idempotencyKey string
 	upload         string
+	uploaded       *fetched.Record // what upload had
 	retry          time.Duration
 	spec           apitype.TaskSpec
 
@@ -298,7 +300,7 @@ func (a *app) runCommand(c *cobra.Command, args []string, s *specFlags, streams 
 		return err
 	}
 	if s.upload != "" {
-		if err := a.upload(c.Context(), api, s.upload, &spec); err != nil {
+		if err := a.upload(c.Context(), api, s, &spec); err != nil {
 			return err
 		}
 	}

@@ -41,6 +41,9 @@ func (a *app) submit(ctx, retryCtx context.Context, api *client.Client, spec api
 	t, err := cmdenv.RetrySubmission(retryCtx, a.Env, s.idempotencyKey, s.retry, func(key string) (apitype.Task, error) {
 		return api.Submit(ctx, spec, key)
 	})
+	if err == nil && s.uploaded != nil {
+		s.uploaded.SaveAsUpload(t.ID)
+	}
 	if t.Notice != "" {
 		a.PrintErrf("task %d: %s\n", t.ID, t.Notice)
 	}

@@ -20,6 +20,7 @@ import (
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/cli/cmdenv"
+	"github.com/gpupool/gpupool/internal/cli/task/fetched"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/site/parcel"
 )
@@ -90,12 +91,15 @@ func (s uploadSet) largest() string {
 	return strings.Join(out, ", ")
 }
 
-// upload uploads a directory, so that the task runs in a copy of it.
-func (a *app) upload(ctx context.Context, api *client.Client, dir string, spec *apitype.TaskSpec) error {
-	files, err := listUpload(dir)
+// upload uploads the directory of --upload, so that the task runs in a copy of it.
+func (a *app) upload(ctx context.Context, api *client.Client, s *specFlags, spec *apitype.TaskSpec) error {
+	files, err := listUpload(s.upload)
 	if err != nil {
 		return err
 	}
+	// The checksums are read beside the upload, so that a directory which is too large is refused at once.
+	sums := make(chan *fetched.Record, 1)
+	go func() { sums <- fetched.Snapshot(files.dir, files.names) }()
 	bar := a.ByteProgress("uploading "+filepath.Base(files.dir), files.size)
 	reader, writer := io.Pipe()
 	go func() {
@@ -113,6 +117,7 @@ func (a *app) upload(ctx context.Context, api *client.Client, dir string, spec *
 	if err != nil {
 		return err
 	}
+	s.uploaded = <-sums
 	// A Shell holds the task's environment and working directory. The upload replaces that directory.
 	spec.Shell = cmp.Or(LocalShell(api), &apitype.Shell{})
 	spec.Shell.Dir, spec.Shell.Upload = "", uploadID
@@ -124,8 +129,8 @@ func (a *app) taskFetchCmd() *cobra.Command {
 		Use: "fetch TASK [DIR]", Short: "Download the files written by a task that ran with --upload",
 		Long: `Downloads the files that a task has written so far, if it runs in an uploaded directory (gpupool run
 --upload .) or in one that the server created. They go into DIR, by default the current directory.
-A local file is replaced unless it is newer than the task's. Files that nobody has fetched stay on
-the server after the task has left the history, until gpupool task remove.`,
+A local file that you have edited since the upload or an earlier fetch is kept. Files that nobody
+has fetched stay on the server after the task has left the history, until gpupool task remove.`,
 		Example: `  gpupool task fetch 17
   gpupool task fetch 17 results`,
 		Args: cobra.RangeArgs(1, 2),
@@ -152,24 +157,26 @@ func (a *app) fetch(ctx context.Context, api *client.Client, id uint64, dir stri
 		return err
 	}
 	bar := a.ByteProgress("fetching", -1) // The total size is unknown.
-	n, size, err := parcel.UnpackOptions{KeepNewer: func(name string) bool {
-		a.PrintErrf("skipped %s: it was modified locally\n", name)
-		isFinal = false
-		return true
-	}}.Unpack(io.TeeReader(r, bar), dir)
+	anyKept := false
+	n, size, err := fetched.Fetch{Dir: dir, Task: cmp.Or(t.Array, id), Submitted: t.Submitted, Kept: func(name, why string) {
+		a.PrintErrf("skipped %s: %s\n", name, why)
+		anyKept = true
+	}}.Unpack(io.TeeReader(r, bar))
 	bar.Finish() //nolint:errcheck // The bar is only decoration.
 	if err != nil {
 		return fmt.Errorf("after %d files: %w", n, err)
 	}
-	if isFinal {
+	if anyKept {
+		a.PrintErrf("for the task's own versions, fetch into another directory: gpupool task fetch %d DIR\n", id)
+	} else if isFinal {
 		_ = api.ConfirmFetch(ctx, id) // Without this, the server merely keeps its copy.
 	}
 	if hasOnlyFiles {
 		a.PrintErrf("task %d has left the history; its files stay on the server until: gpupool task remove %[1]d\n", id)
 	}
-	fetched := map[string]any{"task": id, "files": n, "bytes": size, "folder": dir}
+	result := map[string]any{"task": id, "files": n, "bytes": size, "folder": dir}
 	if n == 0 {
-		return a.PrintResult(fetched, "task %d has written no files yet", id)
+		return a.PrintResult(result, "task %d has written no files yet", id)
 	}
-	return a.PrintResult(fetched, "%d file(s), %s, in %s", n, roundedUp(size), dir)
+	return a.PrintResult(result, "%d file(s), %s, in %s", n, roundedUp(size), dir)
 }

@@ -77,9 +77,13 @@ func packFile(out *tar.Writer, root *os.Root, name string) error {
 
 // UnpackOptions holds the options for extracting an archive. The zero value overwrites existing files.
 type UnpackOptions struct {
-	MaxModTime time.Time              // if set, modification times are capped at this
-	KeepNewer  func(name string) bool // if set, decides whether to keep a file that is newer than the archive's
-	LimitMiB   int64                  // if set, bounds the size of all files and the number of entries
+	MaxModTime time.Time // if set, modification times are capped at this
+	LimitMiB   int64     // if set, bounds the size of all files and the number of entries
+
+	// Keep decides whether an existing file stays, if it is set. Only if it returns true may it have read the entry's content.
+	Keep func(h *tar.Header, content io.Reader) bool
+	// Wrote is told of each file and link that was extracted; optional.
+	Wrote func(name string)
 }
 
 // Unpack extracts an archive into dir, and returns the number of its files and their total size.
@@ -119,12 +123,15 @@ func (u UnpackOptions) extract(root *os.Root, in io.Reader, h *tar.Header) error
 		return err
 	}
 	if old, err := root.Lstat(name); err == nil && !old.IsDir() {
-		if u.KeepNewer != nil && old.ModTime().After(h.ModTime) && u.KeepNewer(name) {
+		if u.Keep != nil && u.Keep(h, in) {
 			return nil
 		}
 		if err := root.Remove(name); err != nil { // Never write through an existing link.
 			return err
 		}
+	}
+	if u.Wrote != nil {
+		defer u.Wrote(name)
 	}
 	switch h.Typeflag {
 	case tar.TypeSymlink:
@@ -141,6 +148,7 @@ func (u UnpackOptions) extract(root *os.Root, in io.Reader, h *tar.Header) error
 	}
 	_, err = io.Copy(f, in)
 	if err := cmp.Or(err, f.Close()); err != nil {
+		_ = root.Remove(name) // A part of it would pass for a local edit.
 		return err
 	}
 	at := h.ModTime

@@ -4,6 +4,7 @@ import (
 	"archive/tar"
 	"bytes"
 	"errors"
+	"io"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -58,7 +59,7 @@ func TestRoundTrip(t *testing.T) {
 	}
 }
 
-func TestKeepsNewerFiles(t *testing.T) {
+func TestKeepsChosenFiles(t *testing.T) {
 	from, to, now := t.TempDir(), t.TempDir(), time.Now()
 	write(t, from, "a", "theirs", now)
 	write(t, from, "b", "theirs", now)
@@ -68,7 +69,7 @@ func TestKeepsNewerFiles(t *testing.T) {
 	if err := parcel.Pack(&b, from, []string{"a", "b", "gone"}); err != nil {
 		t.Fatal(err)
 	}
-	if _, _, err := (parcel.UnpackOptions{KeepNewer: func(string) bool { return true }}).Unpack(&b, to); err != nil {
+	if _, _, err := (parcel.UnpackOptions{Keep: func(h *tar.Header, _ io.Reader) bool { return h.Name == "a" }}).Unpack(&b, to); err != nil {
 		t.Fatal(err)
 	}
 	if a, b := read(t, to, "a"), read(t, to, "b"); a != "mine" || b != "theirs" {
