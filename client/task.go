@@ -26,6 +26,7 @@ type TaskQuery struct {
 	Pool   string
 	Name   string
 	Token  string // the ID of the token that submitted them
+	Mine   bool   // without those that other members of the tenant submitted
 	Newest bool   // list the newest first
 
 	PageSize int // tasks per request, for callers that stop early; 0 = as many as the server allows
@@ -63,6 +64,9 @@ func (c *Client) Tasks(ctx context.Context, q TaskQuery) iter.Seq2[apitype.Task,
 	}
 	if !q.Since.IsZero() {
 		v.Set("since", q.Since.UTC().Format(time.RFC3339Nano))
+	}
+	if q.Mine {
+		v.Set("mine", "true")
 	}
 	if q.Everyone {
 		v.Set("everyone", "true")

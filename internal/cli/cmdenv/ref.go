@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"iter"
 	"slices"
 	"strconv"
 	"strings"
@@ -202,6 +203,25 @@ func (r TaskRef) Select(ctx context.Context, api *client.Client, id uint64) (ids
 	return ids, err
 }
 
+// tasksNamed yields the caller's own tasks of a name, newest first. Only if there is none does it yield those of the
+// tenant's other members.
+func tasksNamed(ctx context.Context, api *client.Client, tenant, name string) iter.Seq2[apitype.Task, error] {
+	return func(yield func(apitype.Task, error) bool) {
+		q := client.TaskQuery{Tenant: tenant, Name: name, Newest: true, Mine: true}
+		found := false
+		for t, err := range api.Tasks(ctx, q) {
+			found = true
+			if !yield(t, err) {
+				return
+			}
+		}
+		if !found {
+			q.Mine = false
+			api.Tasks(ctx, q)(yield)
+		}
+	}
+}
+
 // findByName returns the unfinished task with a name, or else the latest that had it. Several unfinished tasks are an
 // error, unless they form one array. It searches only the caller's own tenant, even for an admin, so that
 // cancelling a common name cannot hit another tenant's task.
@@ -217,8 +237,7 @@ func findByName(ctx context.Context, api *client.Client, name string, orShown bo
 	const noArray = 0           // Task.Array of a task outside any array
 	arrays := map[uint64]bool{} // the arrays of the unfinished matches
 
-	// me.Pays is the tenant that the caller's tasks are charged to by default.
-	for t, err := range api.Tasks(ctx, client.TaskQuery{Tenant: me.Pays, Name: name, Newest: true}) {
+	for t, err := range tasksNamed(ctx, api, me.Pays, name) {
 		if err != nil {
 			return 0, err
 		}

@@ -189,40 +189,47 @@ func (a *app) cancelCmd() *cobra.Command {
 		}
 		return a.forSelected(c, selected, x.finish, x.describe)
 	}
-	c.Flags().BoolVar(&all, "all", false, "cancel all of your tasks")
-	c.Flags().StringVar(&tenant, "tenant", "", "with --all, --name or a range: cancel this tenant's tasks")
+	c.Flags().BoolVar(&all, "all", false, "cancel all of your own tasks, and none that others in your tenant submitted")
+	c.Flags().StringVar(&tenant, "tenant", "", "with --all, --name or a range: cancel this tenant's tasks, whoever submitted them")
 	c.Flags().BoolVarP(&x.wait, "wait", "w", false, "wait until the tasks have ended")
 	c.Flags().BoolVar(&x.array, "array", false, "cancel the whole array of each task")
 	return withSelectors(c)
 }
 
-// unfinishedTasks lists a tenant's unfinished tasks. The tenant defaults to the caller's.
+// unfinishedTasks lists the caller's own unfinished tasks, or all of those of a tenant that is named.
 func (a *app) unfinishedTasks(ctx context.Context, tenant string) (refs []string, err error) {
 	api, err := a.Connect()
 	if err != nil {
 		return nil, err
 	}
+	q := client.TaskQuery{States: []string{"active"}, Tenant: tenant, Brief: true}
 	if tenant == "" {
 		me, err := api.Whoami(ctx)
 		if err != nil {
 			return nil, err
 		}
-		tenant = me.Tenant
-		if tenant == "" {
+		if q.Tenant = me.Tenant; q.Tenant == "" {
 			return nil, cmdenv.Usagef("admins must name a tenant: gpupool cancel --all --tenant NAME")
 		}
 	}
-	for t, err := range api.Tasks(ctx, client.TaskQuery{States: []string{"active"}, Tenant: tenant, Brief: true}) {
-		if err != nil {
-			return nil, err
-		}
-		refs = append(refs, fmt.Sprint(t.ID))
+	tasks, err := client.All(api.Tasks(ctx, q))
+	if err != nil {
+		return nil, err
 	}
-	if len(refs) == 0 {
-		if err := refuseOtherTenant(ctx, api, tenant); err != nil {
+	if len(tasks) == 0 {
+		if err := refuseOtherTenant(ctx, api, q.Tenant); err != nil {
 			return nil, err
 		}
-		a.PrintErrf("%s has no unfinished tasks\n", tenant)
+		a.PrintErrf("%s has no unfinished tasks\n", q.Tenant)
+		return nil, nil
+	}
+	if tenant == "" {
+		if tasks, err = a.withoutColleagues(ctx, api, tasks); err != nil {
+			return nil, err
+		}
+	}
+	for _, t := range tasks {
+		refs = append(refs, fmt.Sprint(t.ID))
 	}
 	return refs, nil
 }

@@ -98,8 +98,41 @@ func (a *app) selectTasks(c *cobra.Command, args []string, tenant string) (*sele
 	} else {
 		tasks, err = a.tasksInRanges(c.Context(), api, ranges, tenant)
 	}
+	if err == nil && tenant == "" {
+		if tasks, err = a.withoutColleagues(c.Context(), api, tasks); err == nil && len(tasks) == 0 {
+			err = errors.New("none of the selected tasks is yours, so nothing was changed")
+		}
+	}
 	s.add(tasks)
 	return s, err
+}
+
+// withoutColleagues removes the tasks that other members of their tenant have submitted, and says so.
+func (a *app) withoutColleagues(ctx context.Context, api *client.Client, tasks []apitype.Task) ([]apitype.Task, error) {
+	me, err := api.Whoami(ctx)
+	home := cmp.Or(me.Pays, me.Tenant)
+	if err != nil || !slices.ContainsFunc(tasks, func(t apitype.Task) bool { return t.Tenant == home }) {
+		return tasks, err
+	}
+	var ids []uint64 // They are asked for by ID, because some may end meanwhile.
+	for _, t := range tasks {
+		ids = append(ids, cmp.Or(t.Array, t.ID))
+	}
+	isMine := map[uint64]bool{}
+	for some := range slices.Chunk(slices.Compact(ids), 200) { // The IDs must fit in a URL.
+		for t, err := range api.Tasks(ctx, client.TaskQuery{IDs: some, Tenant: home, Mine: true, Brief: true}) {
+			if err != nil {
+				return nil, err
+			}
+			isMine[t.ID] = true
+		}
+	}
+	n := len(tasks)
+	if tasks = slices.DeleteFunc(tasks, func(t apitype.Task) bool { return t.Tenant == home && !isMine[t.ID] }); len(tasks) == n {
+		return tasks, nil
+	}
+	a.PrintErrf("left out %d task(s) of other members of %s: name them by ID; cancel also takes --tenant %[2]s\n", n-len(tasks), home)
+	return tasks, nil
 }
 
 // refuseOtherTenant returns the server's refusal if the caller may not name a tenant, which may be empty. A list of that

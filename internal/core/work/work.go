@@ -199,6 +199,9 @@ type Spec struct {
 	// ByToken is the ID of the token that submitted the task, or the task that did. It is empty for other credentials.
 	ByToken string `json:"by_token,omitempty"`
 
+	// ByPerson identifies who submitted the task, or the task that did, with single sign-on or a client certificate.
+	ByPerson string `json:"by_person,omitempty"`
+
 	// Groups is its tenant's Groups at the submission. Its time limits thus stay when its user joins or leaves one.
 	Groups []string `json:"groups,omitempty"`
 

@@ -32,6 +32,7 @@ func (s *taskAPI) taskOverview(ctx context.Context, in *struct {
 	PreferHeader
 	query.OverviewFilter
 }) (*response[apitype.TaskOverview], error) {
+	in.IsMine = s.submittedBy(callerFrom(ctx), in.Tenant)
 	out, nameWorker := s.Loop.Overview(s.queueScope(ctx), in.OverviewFilter), s.workerNamer()
 	for i := range out.Running.Rows {
 		nameWorker(&out.Running.Rows[i].Task)

@@ -65,7 +65,7 @@ func (s *taskAPI) rerunTask(ctx context.Context, in *struct {
 	if callerFrom(ctx).Role != asAdmin { // These choose its Unix user, which must stay the same whichever admin reruns it.
 		ev.Spec.ByOwner, ev.Spec.ByAdmin = false, false
 	}
-	ev.Spec.ByToken = callerFrom(ctx).token()
+	ev.Spec.ByToken, ev.Spec.ByPerson = callerFrom(ctx).token(), s.personOf(callerFrom(ctx))
 	s.dropForbiddenPriorities(callerFrom(ctx), &ev)
 	if err := s.checkAdmission(callerFrom(ctx), &ev.Spec); err != nil {
 		return nil, err

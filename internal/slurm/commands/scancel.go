@@ -43,9 +43,11 @@ func (inv *invocation) scancel(ctx context.Context, opts job.Options, operands [
 	if !ok {
 		return console.Failf("Unknown job signal: %s", opts.Get("signal"))
 	}
-	// Filters select only the caller's own jobs. Job IDs are looked up among everyone's, so that naming another user's
-	// job gives a permission error.
-	api, active, err := inv.findJobs(ctx, client.TaskQuery{States: []string{activeStates}, Everyone: refs != nil}, refs)
+	// Filters select only the caller's own jobs, unless they name other members of its tenant. Job IDs are looked up among
+	// everyone's, so that naming another tenant's job gives a permission error.
+	namesOthers := slices.ContainsFunc(filter.users, func(name string) bool { return name != job.CurrentUser() })
+	q := client.TaskQuery{States: []string{activeStates}, Everyone: refs != nil, Mine: refs == nil && !namesOthers}
+	api, active, err := inv.findJobs(ctx, q, refs)
 	if err != nil {
 		return err
 	}

@@ -164,6 +164,7 @@ func (ad *Admission) handleDuplicate(t *state.Task, s *work.Spec) error {
 	original.TTL, original.TTLIsPoolDefault = s.TTL, s.TTLIsPoolDefault // the pool's default is filled in
 	original.Trace = s.Trace                                            // a retry may belong to another trace
 	original.ByAdmin, original.ByToken = s.ByAdmin, s.ByToken           // another member may repeat it
+	original.ByPerson = s.ByPerson                                      // likewise
 	original.Scripts = s.Scripts                                        // they may have been edited since
 	original.ByNonAdmin = s.ByNonAdmin                                  // an earlier release did not record it
 	if original.Begin != 0 && s.Begin != 0 {                            // a client may compute it from the time of each try

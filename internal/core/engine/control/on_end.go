@@ -56,6 +56,7 @@ func onEndSpec(t *state.Task) *work.Spec {
 		ByOwner:      s.ByOwner,
 		ByAdmin:      s.ByAdmin,
 		ByToken:      s.ByToken,
+		ByPerson:     s.ByPerson,
 		ShellEnvName: s.ShellEnvName,
 		Container:    s.Container,
 	}

@@ -20,6 +20,7 @@ type OverviewFilter struct {
 	Search string      `query:"search" maxLength:"256" doc:"Words that must all occur in the ID, tenant, user, name or command"`
 	Array  work.TaskID `query:"array" doc:"Only the tasks of this array, each in a row of its own"`
 	Limit  int         `query:"limit" minimum:"1" maximum:"1000" default:"25" doc:"Most rows in each list; it has fewer if they exceed 4 MiB"`
+	OwnFilter
 }
 
 // foldedList collects the rows of one list of an overview.
@@ -101,11 +102,11 @@ func (r Reader) foldTasks(scope Scope, f OverviewFilter) apitype.TaskOverview {
 
 // selector returns a function that reports whether a task is visible and matches the filter.
 func (f OverviewFilter) selector(scope Scope) func(*engine.Task) bool {
-	basic, states := TaskFilter{Tenant: f.Tenant, Pool: f.Pool}, parseStates(f.State)
+	basic, states := TaskFilter{Tenant: f.Tenant, Pool: f.Pool, OwnFilter: f.OwnFilter}, parseStates(f.State)
 	words := searchWords(f.Search)
 	return func(t *engine.Task) bool {
 		own := scope.includesTask(t)
-		visible := own || scope.WholeQueue && !t.HasEnded()
+		visible := own || scope.WholeQueue && !f.Mine && !t.HasEnded()
 		return visible && (f.Array == 0 || t.Array == f.Array) && basic.matches(t, states) && hasWords(t, words, own)
 	}
 }

@@ -32,7 +32,16 @@ type TaskFilter struct {
 	Since    time.Time `query:"since" doc:"Only tasks that had not ended before this time"`
 	Everyone bool      `query:"everyone" doc:"Also other tenants' unfinished tasks, redacted. Only for users of the server's machine, unless queue.private is set"`
 	Brief    bool      `query:"brief" doc:"Omit start estimates and the reasons why tasks do not fit, which are costly"`
+	OwnFilter
 }
+
+// OwnFilter selects the caller's own tasks among those of a tenant.
+type OwnFilter struct {
+	Mine   bool                  `query:"mine" doc:"Leave out the tasks that other members of the tenant have submitted: other Unix users, tokens or people who sign in"`
+	IsMine func(*work.Spec) bool // set by the API
+}
+
+func (f OwnFilter) allows(spec *work.Spec) bool { return !f.Mine || f.IsMine == nil || f.IsMine(spec) }
 
 // Tasks returns up to limit matching tasks, plus one if there are more. cursor is the ID of the previous page's
 // last task plus one, or 0 for the first page. That holds in both orders: after task 7 the cursor is 8, and the next
@@ -54,7 +63,7 @@ func (r Reader) Tasks(scope Scope, f TaskFilter, cursor uint64, limit int) []api
 func (r Reader) findTasks(scope Scope, f TaskFilter, cursor uint64, limit int) []apitype.Task {
 	wanted, words := parseStates(f.State), searchWords(f.Search)
 	// A filter by name or token would reveal those of other tenants' tasks.
-	showOtherTenants := f.Everyone && f.Name == "" && f.Token == "" && scope.LocalUser
+	showOtherTenants := f.Everyone && f.Name == "" && f.Token == "" && !f.Mine && scope.LocalUser
 	st := r.lock()
 	defer st.Unlock()
 	var found []*engine.Task
@@ -171,6 +180,7 @@ func (f *TaskFilter) matches(t *engine.Task, wanted map[work.State]bool) bool {
 		matches(f.Pool, t.Spec.Pool) &&
 		matches(f.Name, t.Spec.Name) &&
 		matches(f.Token, t.Spec.ByToken) &&
+		f.allows(t.Spec) &&
 		(len(f.ID) == 0 || f.hasID(t.ID) || t.Array != 0 && f.hasID(t.Array)) && // it or its array is listed
 		(t.Ended == 0 || !t.Ended.Std().Before(f.Since)) // it had not ended before Since
 }

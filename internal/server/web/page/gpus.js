@@ -70,7 +70,7 @@ async function load({ self }, pool, listed) {
   const tenant = self.tenant || self.pays;
   const [overview, own, next, page, models] = await Promise.all([
     call(address('/v1/task-overview', { state: 'active', pool, limit: listed ? maxListed : 5 })),
-    tenant && call(address('/v1/task-overview', { tenant, limit: 4 })),
+    tenant && call(address('/v1/task-overview', { tenant, mine: true, limit: 4 })),
     call(address('/v1/next-gpu', { pool })),
     listed && call(`/v1/gpus?limit=${maxListed}`),
     listed && call('/v1/models'),
