@@ -21,6 +21,9 @@ type Tenant struct {
 	// CheckedGroups are those that the last answered lookup asked about. Of any other, it is not known whether its user is in it.
 	CheckedGroups []string `json:"checked_groups,omitempty"`
 
+	// FillsDisk says that its logs are filling the server's disk, so its queued tasks wait.
+	FillsDisk bool `json:"fills_disk,omitempty"`
+
 	// ZeroGuarantee says that an admin set the guarantee of ModelsTenant to 0, which turns the default floor off.
 	ZeroGuarantee bool `json:"zero_guarantee,omitempty"`
 

@@ -151,6 +151,40 @@ func (am *Admin) SetTenant(t work.Tenant) error {
 	return nil
 }
 
+// BindTenant names the owner of an existing tenant; see work.Tenant.Owner.
+type BindTenant struct {
+	Tenant, Owner string
+	UserLimitGPUs float64 // see TenantFile
+}
+
+// BindTenant gives a tenant its owner. It never takes one from another.
+func (am *Admin) BindTenant(ev BindTenant) error {
+	switch old := am.Quota.Tenant(ev.Tenant); {
+	case old == nil:
+		return work.NotFoundf("tenant %q not found", ev.Tenant)
+	case old.Owner == "":
+		t := *old
+		t.Owner = ev.Owner
+		if t.Source == work.FromDefaults && ev.UserLimitGPUs > 0 {
+			t.LimitGPUs = max(ev.UserLimitGPUs, t.GuaranteeGPUs)
+		}
+		am.storeTenant(t)
+	case old.Owner != ev.Owner:
+		return work.Conflictf("tenant %s belongs to %s", ev.Tenant, old.Owner)
+	}
+	return nil
+}
+
+// HoldForDisk sets work.Tenant.FillsDisk for these tenants, and clears it for the rest.
+func (am *Admin) HoldForDisk(names []string) {
+	for _, t := range am.Quota.Tenants() {
+		if fills := slices.Contains(names, t.Name); fills != t.FillsDisk {
+			t.FillsDisk = fills
+			am.Emit(state.TenantSet{Tenant: t, KeepTokens: true})
+		}
+	}
+}
+
 // validateTenant checks a tenant's settings, and that no removed tenant of the same name still holds resources.
 func (am *Admin) validateTenant(t work.Tenant) error {
 	_, err := am.tasksOfRemovedTenant(t.Name)
@@ -179,7 +213,9 @@ func (am *Admin) storeTenant(t work.Tenant) {
 	t.Created = am.Now
 	if old := am.Quota.Tenant(t.Name); old != nil {
 		t.Created, t.Groups, t.CheckedGroups = old.Created, old.Groups, old.CheckedGroups
-		if t.Owner != old.Owner { // Its user may not have existed at the last lookup.
+		t.FillsDisk = old.FillsDisk
+		t.Owner = cmp.Or(t.Owner, old.Owner) // It may have been bound since the caller read it.
+		if t.Owner != old.Owner {            // Its user may not have existed at the last lookup.
 			t.CheckedGroups = nil
 		}
 		if sameTenant(*old, t) {

@@ -31,6 +31,10 @@ func (pl *Placer) WhyBlocked(t *state.Task) work.Reason {
 
 // WhyOverLimit says which limit of its tenant or array stops a queued task, if any.
 func (pl *Placer) WhyOverLimit(t *state.Task) work.Reason {
+	if tenant := pl.Quota.Tenant(t.Tenant()); tenant != nil && tenant.FillsDisk && !t.Spec.IsExternalLease() {
+		return work.WaitLimit.Reasonf("the server's disk is short of space, and the logs of tenant %s take the most: its tasks wait "+
+			"until there is room. gpupool task remove lists its ended tasks by size, and deletes those that you name", t.Tenant())
+	}
 	// OnEndOf is set for an on-end command (a hook that runs after another task ends). Those have a concurrency limit
 	// even in a tenant without limits.
 	if t.OnEndOf != 0 || pl.Quota.HasLimits(t.Tenant()) {
