@@ -18,6 +18,7 @@ import (
 	"github.com/gpupool/gpupool/internal/journal/portable"
 	"github.com/gpupool/gpupool/internal/server/datadir"
 	"github.com/gpupool/gpupool/internal/server/loop"
+	"github.com/gpupool/gpupool/internal/server/tokenlog"
 	"github.com/gpupool/gpupool/internal/site/accounts"
 )
 
@@ -30,11 +31,13 @@ const skippedIDs = 1_000_000
 func (s *Staged) CarryOver(ctx context.Context, c engine.Config, currentExport []byte) (warning string, err error) {
 	currentID, err := os.ReadFile(filepath.Join(s.dataDir, datadir.InstallationFile))
 	backupID, _ := os.ReadFile(filepath.Join(s.Dir, datadir.InstallationFile)) // A missing file counts as a different installation.
+	var changes tokenlog.Changes
 	// A data directory without a readable ID, such as a new one, is assumed to belong to the backup's installation.
 	if sameInstallation := err != nil || bytes.Equal(currentID, backupID); sameInstallation {
 		s.keepCurrent(datadir.AdminToken, datadir.AdminToken+".old")
 		s.keepCurrent(datadir.MetricsToken)
 		s.keepCurrent(auditDir)
+		changes = tokenlog.Read(filepath.Join(s.dataDir, datadir.TokenLog))
 	} else { // The backup is of another installation, so the current tokens and IDs are unrelated.
 		currentExport = nil
 	}
@@ -50,12 +53,14 @@ func (s *Staged) CarryOver(ctx context.Context, c engine.Config, currentExport [
 	if currentErr != nil || currentSeq == 0 || json.Unmarshal(currentState, &latest) != nil {
 		// The current journal is missing, empty or unreadable, so skip far ahead of the IDs in the backup.
 		latest = preservedState{restored.LastTask + skippedIDs, restored.LastBooking + skippedIDs, restored.Tokens}
-		warning = fmt.Sprintf("no newer journal of this installation can be read, "+
-			"so tokens that were revoked after the backup are valid again: check gpupool tokens. Task IDs continue at %d",
-			latest.LastTask+1)
+		warning = fmt.Sprintf("no newer journal of this installation can be read, so task IDs continue at %d", latest.LastTask+1)
+		if !changes.Covers(s.Time) {
+			warning += ", and tokens that were revoked after the backup are valid again: check gpupool tokens"
+		}
 	} else if err := s.keepAccounts(currentState); err != nil {
 		return "", err
 	}
+	latest.Tokens = changes.Apply(latest.Tokens) // A readable journal may have gone back too, as Redis does to a snapshot.
 	merged := restored.merge(latest)
 	if reflect.DeepEqual(restored, merged) { // Nothing changed: keep the staged journal as it is.
 		return warning, nil

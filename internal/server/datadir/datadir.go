@@ -18,16 +18,17 @@ import (
 
 // Names in the data directory.
 const (
-	AdminToken       = "admin.token"       // readable by its owner only
-	MetricsToken     = "metrics-token"     // the token for remote scrapers
-	ServerFile       = "server.json"       // a Server
-	ModelUsage       = "model-usage.json"  // model usage by tenant
-	DailyUsage       = "model-usage-daily" // a directory with the daily totals of model usage
-	TokenUse         = "token-use.json"    //nolint:gosec // It holds no secret, only when each token was last used.
-	InstallationFile = "installation"      // the installation ID
-	Accounts         = "accounts.json"     // the system accounts of tenants
-	RequestLog       = "requests"          // a directory with the log of model requests
-	Output           = "output"            // the recorded output of pods, with a directory TASK.EPOCH.MEMBER for each
+	AdminToken       = "admin.token"         // readable by its owner only
+	MetricsToken     = "metrics-token"       // the token for remote scrapers
+	ServerFile       = "server.json"         // a Server
+	ModelUsage       = "model-usage.json"    // model usage by tenant
+	DailyUsage       = "model-usage-daily"   // a directory with the daily totals of model usage
+	TokenUse         = "token-use.json"      //nolint:gosec // It holds no secret, only when each token was last used.
+	TokenLog         = "token-changes.jsonl" //nolint:gosec // It has hashes and no secret; see package tokenlog.
+	InstallationFile = "installation"        // the installation ID
+	Accounts         = "accounts.json"       // the system accounts of tenants
+	RequestLog       = "requests"            // a directory with the log of model requests
+	Output           = "output"              // the recorded output of pods, with a directory TASK.EPOCH.MEMBER for each
 )
 
 // Make creates the data directory and checks that it is writable.
