@@ -45,6 +45,9 @@ type Tenant struct {
 	Affects      string `json:"affects,omitempty" doc:"Those lines of warning that say whom the update makes worse off"`
 	FloorProblem string `json:"floor_problem,omitempty" doc:"For the tenant models: why jobs can take GPUs that the models need, and the remedy"`
 
+	Owner           string `json:"owner,omitempty" doc:"The Unix user or group that it belongs to, as 'uid 1001' or 'gid 1001'; only for callers who see all tenants"`
+	NamesakeProblem string `json:"namesake_problem,omitempty" doc:"Why the Unix user or group of its name is refused, and the remedy; only for callers who see all tenants"`
+
 	SharedAccount string `json:"shared_account,omitempty" doc:"process.default_user, if its tasks share that user with other tenants'; only for callers who see all tenants"`
 
 	ReducedGuarantee *float64 `json:"reduced_guarantee_gpus,omitempty" doc:"The guaranteed quota in force, if it is less than guarantee_gpus because all guarantees together exceed the GPUs in service"`

@@ -141,7 +141,12 @@ func (s *Server) refreshGroups(ctx context.Context, l *loop.Loop, name string) (
 		if _, unnamedIsBad := s.latestConfig().Refused.In("tenants")[""]; unnamedIsBad {
 			named = slices.Compact(slices.Sorted(slices.Values(slices.Concat(named, t.Groups))))
 		}
-		groups, checked, problem := lookUpGroups(t, named)
+		var groups []string
+		checked, problem := named, ""
+		// A guest does not get the rules of a namesake's groups. One that already follows them must not escape their limits.
+		if len(t.Groups) > 0 || !s.access.Owners.IsStranger(l, t) {
+			groups, checked, problem = lookUpGroups(t, named)
+		}
 		warn(problem)
 		if slices.Equal(groups, t.Groups) && slices.Equal(checked, t.CheckedGroups) {
 			return

@@ -97,6 +97,7 @@ func (s *Server) configureTenants(ctx context.Context, l *loop.Loop) error {
 	if err != nil {
 		return err
 	}
+	s.bindTenants(ctx, l, before)
 	s.refreshAllGroups(ctx, l) // Until then, those who may be in a new group have kept their quotas.
 	go s.logUnmatched(l)       // The user database may hang.
 	if warning := api.MissedByDefaults(l); warning != "" {

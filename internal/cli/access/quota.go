@@ -109,6 +109,9 @@ func (a *app) quotaSetCmd() *cobra.Command {
 			return err
 		}
 		printWarnings(a.Err, t.Warning)
+		if action == "created" {
+			a.sayOwner(t)
+		}
 		limits := limitsText(t)
 		guarantee := quotaText(t.Guarantee)
 		if t.Name == work.ModelsTenant && t.Guarantee == 0 && anyChanged(c, "guarantee") {

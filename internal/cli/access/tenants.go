@@ -84,12 +84,25 @@ func (a *app) tenantTable(w io.Writer, tenants []apitype.Tenant, _ bool) {
 		if t.Problem != "" {
 			fmt.Fprintf(w, "\n%s keeps its earlier quotas, because its entry was refused: %s\n", t.Name, format.Printable(t.Problem))
 		}
+		if t.NamesakeProblem != "" {
+			fmt.Fprintf(w, "\n%s\n", format.Printable(t.NamesakeProblem))
+		}
 		if t.FloorGPUs > 0 {
 			fmt.Fprintf(w, "\n%s have a floor of %s\n", t.Name, quotaText(float64(t.FloorGPUs)))
 		}
 		if t.FloorProblem != "" {
 			fmt.Fprintf(w, "\n%s\n", format.Printable(t.FloorProblem))
 		}
+	}
+}
+
+// sayOwner tells an admin that a tenant is a login's. The admin may have meant somebody else of that name.
+func (a *app) sayOwner(t apitype.Tenant) {
+	switch kind, _, _ := strings.Cut(t.Owner, " "); kind {
+	case "uid":
+		a.PrintErrf("tenant %s belongs to the Unix user of that name (%s): its tokens run tasks as that user\n", t.Name, t.Owner)
+	case "gid":
+		a.PrintErrf("tenant %s belongs to the Unix group of that name (%s), whose members share its tasks and secrets\n", t.Name, t.Owner)
 	}
 }
 

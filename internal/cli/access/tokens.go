@@ -157,6 +157,10 @@ func (a *app) makeToken(ctx context.Context, api *client.Client, s apitype.Token
 	if err != nil {
 		return err
 	}
+	if t.Role == "tenant" {
+		tenant, _ := api.Tenant(ctx, t.Tenant) // The token is shown only once, so this must not fail the command.
+		a.sayOwner(tenant)
+	}
 	return a.showToken(t)
 }
 

@@ -22,6 +22,8 @@ import (
 	"github.com/gpupool/gpupool/internal/server/config"
 	"github.com/gpupool/gpupool/internal/server/datadir"
 	"github.com/gpupool/gpupool/internal/server/endhook"
+	"github.com/gpupool/gpupool/internal/server/owners"
+	"github.com/gpupool/gpupool/internal/server/tokenlog"
 	"github.com/gpupool/gpupool/internal/site/accounts"
 )
 
@@ -29,6 +31,8 @@ import (
 type Access struct {
 	Shells   *SubmitEnvs      // cleans up the saved environments of tasks
 	Accounts *accounts.Policy // nil if all tasks run in pods
+	Owners   *owners.Binder
+	TokenLog *tokenlog.Log // watches the loop
 
 	config     config.Config
 	log        *slog.Logger
@@ -47,11 +51,15 @@ const tlsCheckInterval = time.Second
 // Open loads the admin token and the certificates, and opens the audit log.
 func Open(c config.Config, log *slog.Logger) (*Access, error) {
 	a := &Access{config: c, log: log, conns: newConnLimiter(log), secrets: Secrets(c)}
-	a.localUsers = auth.LocalUsers{Admins: c.Auth.Users.Admins, ByGroup: c.Auth.Users.Tenant == "group", ServerUID: uint32(os.Geteuid())}
+	a.localUsers = LocalUsers(c)
 	a.Shells = newShells(a.secrets, log)
 	var err error
 	if a.Accounts, err = openAccounts(c); err != nil {
 		return nil, err
+	}
+	a.Owners = &owners.Binder{Accounts: a.Accounts, Secrets: a.secrets, UserLimitGPUs: c.Auth.Users.LimitGPUs}
+	if a.localUsers.ServerUID == 0 {
+		a.Owners.Logins = a.localUsers
 	}
 	if a.admin, err = openAdminFile(c.DataPath(datadir.AdminToken)); err != nil {
 		return nil, err
@@ -59,6 +67,7 @@ func Open(c config.Config, log *slog.Logger) (*Access, error) {
 	if err := a.loadCertificates(); err != nil {
 		return nil, err
 	}
+	a.TokenLog = tokenlog.Open(c.DataPath(datadir.TokenLog), log)
 	if c.Audit.Enabled {
 		a.audit, err = audit.Open(c.DataPath("audit"), audit.Options{
 			MaxMiB: int(c.Audit.Size),
@@ -70,6 +79,11 @@ func Open(c config.Config, log *slog.Logger) (*Access, error) {
 		a.audit.FitFileSystem(auditQuarters(c.Audit))
 	}
 	return a, err
+}
+
+// LocalUsers returns the rules for the users of this machine.
+func LocalUsers(c config.Config) auth.LocalUsers {
+	return auth.LocalUsers{Admins: c.Auth.Users.Admins, ByGroup: c.Auth.Users.Tenant == "group", ServerUID: uint32(os.Geteuid())}
 }
 
 // auditQuarters returns how much of its file system the audit log may take. An admin who has raised its size wants the
@@ -160,6 +174,7 @@ func (a *Access) ConfigureAPI(c api.Config) api.Config {
 	c.CheckWebhook = endhook.Policy(cfg.Tasks.Webhooks).Check
 	c.CheckVolumes = a.checkVolumes
 	c.Accounts = a.Accounts
+	c.Owners = a.Owners
 	c.IsLocalScraper = a.isLocalScraper
 	c.RunsAsServer = a.runsAsServer
 	c.PrivateQueue = cfg.Queue.Private

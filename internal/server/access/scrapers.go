@@ -38,11 +38,8 @@ func (a *Access) isLocalScraper(r *http.Request, ownsTenant func(owner string) b
 	if noEntry == nil && err == nil && id.Role == work.RoleAdmin {
 		return !inTask() // A token of that user's tenant starts tasks under this UID.
 	}
-	return isSystemUID(uid) && !ownsTenant(auth.OwnerOf(uid)) && (id.Owner == "" || !ownsTenant(id.Owner))
+	return auth.IsSystemUID(uid) && !ownsTenant(auth.OwnerOf(uid)) && (id.Owner == "" || !ownsTenant(id.Owner))
 }
-
-// isSystemUID covers the default range of login.defs(5), and systemd's DynamicUser.
-func isSystemUID(uid uint32) bool { return uid < 1000 || uid >= 61184 && uid <= 65519 }
 
 // senderOf returns the user behind a connection from this machine. inTask searches all processes, and reports true
 // unless the sender is known to be outside every task.

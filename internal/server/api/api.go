@@ -26,6 +26,7 @@ import (
 	"github.com/gpupool/gpupool/internal/server/auth"
 	"github.com/gpupool/gpupool/internal/server/keyuse"
 	"github.com/gpupool/gpupool/internal/server/loop"
+	"github.com/gpupool/gpupool/internal/server/owners"
 	"github.com/gpupool/gpupool/internal/server/retention"
 	"github.com/gpupool/gpupool/internal/server/serving"
 	"github.com/gpupool/gpupool/internal/site/accounts"
@@ -79,6 +80,7 @@ type Config struct {
 	Files           *retention.Files           // of tasks
 	CheckDisk       func(isAdmin bool) error   // fails while the data directory's disk is nearly full
 	ReleaseShell    func(tenant, shell string) // releases the stored environment of a rejected submission
+	Owners          *owners.Binder             // optional; by default, a tenant is bound only by its user's first request
 	CanRunAsUsers   bool                       // tasks can run as users of this machine
 	PerGPU          work.Request               // default CPU and memory per GPU
 	RefusedTenants  func() map[string]error    // the bad entries of the configuration file, by name; optional
@@ -119,6 +121,9 @@ type server struct {
 func New(cfg Config) http.Handler {
 	if cfg.KeyUse == nil {
 		cfg.KeyUse = keyuse.Open("", cfg.Log)
+	}
+	if cfg.Owners == nil {
+		cfg.Owners = &owners.Binder{Accounts: cfg.Accounts, Secrets: cfg.Secrets, UserLimitGPUs: cfg.UserTenantLimit}
 	}
 	if cfg.RefreshGroups == nil {
 		cfg.RefreshGroups = func(context.Context, string) {}

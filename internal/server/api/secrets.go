@@ -63,6 +63,9 @@ func (s *tenantAPI) putSecret(ctx context.Context, in *struct {
 	if err := s.checkOwnTenant(ctx, in.Name); err != nil {
 		return nil, err
 	}
+	if err := s.Owners.BeforeUse(ctx, s.Loop, in.Name); err != nil {
+		return nil, err
+	}
 	return nil, s.Secrets.Set(in.Name, in.Secret, in.Body.Value)
 }
 

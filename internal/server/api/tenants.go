@@ -116,6 +116,9 @@ func (s *tenantAPI) putTenant(ctx context.Context, in *struct {
 		warnings = append(warnings, reachOfDefaults(s.Loop, t)...)
 	}
 	hurt, err := s.Loop.Administer(ctx, change)
+	if err == nil && !exists && in.Name != work.TenantDefaultsName {
+		err = s.Owners.Created(ctx, s.Loop, in.Name)
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -180,8 +183,9 @@ func (s *tenantAPI) defaults() apitype.Tenant {
 	return out
 }
 
-// addProblems warns of a floor that is too small. It marks the tenants that share a Unix user, and those whose entries
-// in the configuration file were refused. That tells of other tenants, so only callers who see all get it.
+// addProblems warns of a floor that is too small. It marks the tenants that share a Unix user, have one, or keep a login of
+// their name out, and those whose entries in the configuration file were refused. That tells of other tenants and users, so
+// only callers who see all get it.
 func (s *tenantAPI) addProblems(ctx context.Context, tenants []apitype.Tenant) {
 	for i, t := range tenants {
 		if t.Name == work.ModelsTenant && t.FloorProblem == "" {
@@ -196,8 +200,12 @@ func (s *tenantAPI) addProblems(ctx context.Context, tenants []apitype.Tenant) {
 		refused = s.RefusedTenants()
 	}
 	for i, t := range tenants {
-		if _, isUser := auth.UIDOfOwner(s.Loop.Auth().Tenants[t.Name].Owner); !isUser {
+		stored := s.Loop.Auth().Tenants[t.Name]
+		if _, isUser := auth.UIDOfOwner(stored.Owner); !isUser {
 			tenants[i].SharedAccount = s.Accounts.Shared(t.Name)
+		}
+		if t.Name != work.ModelsTenant {
+			tenants[i].Owner, tenants[i].NamesakeProblem = stored.Owner, s.Owners.Problem(stored)
 		}
 		if err := refused[t.Name]; err != nil {
 			tenants[i].Problem = err.Error()

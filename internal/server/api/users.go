@@ -12,37 +12,29 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
-// ensureUserTenant creates the tenant of a local user, or checks that it is theirs. A tenant that an
-// admin created has no owner yet, and becomes theirs.
+// ensureUserTenant creates the tenant of a local user, or checks that it is theirs. Package owners decides about one that
+// an admin created.
 func (s *server) ensureUserTenant(ctx context.Context, id auth.Identity) error {
-	if s.Loop.Auth().Tenants[id.DefaultTenant].Owner == id.Owner {
+	name := id.DefaultTenant
+	if s.Loop.Auth().Tenants[name].Owner == id.Owner {
 		return nil
 	}
 	s.tenantMu.Lock()
 	defer s.tenantMu.Unlock()
-	t, exists := s.Loop.Auth().Tenants[id.DefaultTenant]
-	if !exists {
-		t = work.Tenant{Name: id.DefaultTenant, LimitGPUs: s.UserTenantLimit}
-	} else if t.Source == work.FromDefaults && s.UserTenantLimit > 0 {
-		// The tenant was removed from the configuration before its user's first request.
-		t.LimitGPUs = max(s.UserTenantLimit, t.GuaranteeGPUs)
-	}
-	switch t.Owner {
-	case id.Owner: // A concurrent request has created it.
+	switch t, exists := s.Loop.Auth().Tenants[name]; {
+	case t.Owner == id.Owner: // A concurrent request has created it.
 		return nil
-	case "": // The tenant is new, or has no owner yet.
-	default:
+	case t.Owner != "":
 		return work.Forbiddenf("tenant %s belongs to %s, a previous user with your name (you are %s): "+
 			"an admin must remove it first (gpupool tenants remove %s)",
-			t.Name, t.Owner, id.Owner, t.Name)
+			name, t.Owner, id.Owner, name)
+	case exists:
+		return s.Owners.Claim(ctx, s.Loop, name, id.Owner)
 	}
-	if !exists {
-		if err := s.clearName(t.Name, time.Time{}); err != nil {
-			return err
-		}
+	if err := s.clearName(name, time.Time{}); err != nil {
+		return err
 	}
-	t.Owner = id.Owner
-	_, err := s.Loop.Apply(ctx, engine.SetTenant{Tenant: t})
+	_, err := s.Loop.Apply(ctx, engine.SetTenant{Tenant: work.Tenant{Name: name, Owner: id.Owner, LimitGPUs: s.UserTenantLimit}})
 	return err
 }
 

@@ -98,7 +98,7 @@ func (u LocalUsers) Identify(peer Peer) (Identity, error) {
 			return Identity{}, fmt.Errorf("the tenant of %s is their primary group, and %w", user.Name, err)
 		}
 		id.DefaultTenant = tenantName(group, user.GID)
-		id.Owner = "gid " + strconv.FormatUint(uint64(user.GID), 10)
+		id.Owner = groupOwner(user.GID)
 	}
 	if id.Role == work.RoleTenant {
 		id.Tenant = id.DefaultTenant

@@ -168,6 +168,23 @@ func (p *Policy) RunsTasks(uid uint32) bool {
 	return p.common != nil && p.common.UID == uid
 }
 
+// Named returns the user that process.users names for a tenant.
+func (p *Policy) Named(tenant string) (user work.User, isNamed bool) {
+	if p == nil || p.byTenant[tenant] == nil {
+		return user, false
+	}
+	return p.byTenant[tenant].User, true
+}
+
+// HasOwn reports whether a tenant has a system account.
+func (p *Policy) HasOwn(tenant string) (bool, error) {
+	if p == nil {
+		return false, nil
+	}
+	records, err := p.opts.Store.Records()
+	return indexOf(records, tenant) >= 0, err
+}
+
 // Retire gives up a tenant's system account, so that a later tenant of that name gets another.
 func (p *Policy) Retire(tenant string) error {
 	if p == nil {

@@ -7,7 +7,7 @@ import { card, codeBlock, field } from './widgets.js';
 // tokenButton passes the new token to done.
 export function tokenButton(tenant, done, text = 'Create token') {
   const onclick = () => ask(`A token for ${tenant}`, [
-    el('p', null, 'Whoever has it can run tasks and call models as this tenant.'), field('Name', textInput('name', { maxlength: 128 }), 'Who or what it is for'),
+    el('p', null, 'Whoever has it can run tasks and call models as this tenant. If the tenant belongs to a Unix user of that name, the tasks run as that user.'), field('Name', textInput('name', { maxlength: 128 }), 'Who or what it is for'),
   ], 'Create the token', ({ name }) => call('/v1/tokens', { method: 'POST', body: { role: 'tenant', tenant, name: name || undefined } }).then(done));
   return el('button', { 'data-key': `token-${tenant}`, 'aria-label': `${text} for ${tenant}`, onclick }, text);
 }
