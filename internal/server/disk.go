@@ -93,6 +93,7 @@ func (s *Server) taskFiles(l *loop.Loop) *retention.Files {
 		OutputDir:    c.DataPath(datadir.Output),
 		RemoveOutput: s.site.RemoveOutput,
 		Disk:         func() tasklog.Disk { return tasklog.DiskOf(c.Server.Data) },
+		Tenants:      func() map[string]work.Tenant { return l.Auth().Tenants },
 		Unfinished:   func() []retention.Resident { return residentsOf(l, access.Secrets(c)) },
 		LookupTask: func(id work.TaskID) retention.Task {
 			t := l.Status(id)
@@ -139,29 +140,46 @@ func (*purgeWatcher) Published(*loop.View) {}
 
 // sweepFiles deletes the files of purged tasks, and shortens logs while the disk is short of space, until ctx ends. The two
 // run apart, so that a process.work_dir that hangs cannot let the logs fill the disk.
-func (s *Server) sweepFiles(ctx context.Context, files *retention.Files) {
-	repeat := func(failure string, sweep func() error) {
+func (s *Server) sweepFiles(ctx context.Context, l *loop.Loop) {
+	files := s.taskFiles(l)
+	repeat := func(failure string, sweep func() (next time.Duration, err error)) {
 		for {
-			if err := sweep(); err != nil {
+			next, err := sweep()
+			if err != nil {
 				s.opts.Log.Warn(failure, "err", err)
+				next = max(next, sweepInterval)
 			}
 			select {
 			case <-ctx.Done():
 				return
-			case <-time.After(sweepInterval):
+			case <-time.After(next):
 			}
 		}
 	}
-	go repeat("cannot shorten the logs of tasks", files.ShortenLogs)
+	go repeat("cannot shorten the logs of tasks", func() (time.Duration, error) {
+		return files.ShortenLogs(func(tenants []string) { s.holdForDisk(ctx, l, tenants) })
+	})
 	s.purged.Store(true) // The previous server may have stopped before its sweep.
-	repeat("cannot delete the files of ended tasks", func() error {
+	repeat("cannot delete the files of ended tasks", func() (time.Duration, error) {
 		if !s.purged.Swap(false) {
-			return nil
+			return sweepInterval, nil
 		}
 		err := files.RemovePurged()
 		if apiErr, ok := errors.AsType[*work.Error](err); ok && apiErr.Code == work.CodeUnavailable { // It waits for a mount.
 			time.AfterFunc(time.Minute, func() { s.purged.Store(true) })
 		}
-		return err
+		return sweepInterval, err
 	})
+}
+
+// holdForDisk makes the queued tasks of these tenants wait, and releases those of all others.
+func (s *Server) holdForDisk(ctx context.Context, l *loop.Loop, tenants []string) {
+	switch _, err := l.Apply(ctx, engine.HoldForDisk{Tenants: tenants}); {
+	case err != nil: // This server no longer leads.
+	case len(tenants) == 0:
+		s.opts.Log.Info("logs no longer fill the disk of the data directory, so no tenant is held")
+	default:
+		s.opts.Log.Warn("logs are filling the disk of the data directory: the queued tasks of the tenant with most wait, "+
+			"and its running logs may lose their middle, until gpupool task remove has freed space", "tenants", tenants)
+	}
 }

@@ -57,7 +57,7 @@ func (s *Server) startServices(ctx context.Context, l *loop.Loop) error {
 		s.opts.Log.Warn("cannot add checksums to the stored secrets", "err", err)
 	}
 	go s.modelGateway(l).Run(ctx)
-	go s.sweepFiles(ctx, s.taskFiles(l))
+	go s.sweepFiles(ctx, l)
 	go endhook.Run(ctx, l, endhook.Policy(s.opts.Config.Tasks.Webhooks))
 	if s.site.Adopter != nil {
 		go s.site.Adopter.Intake(ctx, siteQueue{l, s.opts.Config, s.defaultPool(l)})

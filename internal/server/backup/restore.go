@@ -139,7 +139,7 @@ func (s *Staged) SetAside(dir, dest string) error {
 	entries, _ := os.ReadDir(dir) // It is missing until a task has run as another user.
 	for _, e := range entries {
 		isKept := isPurged(s.state, e.Name()) && protocol.Dir(filepath.Join(s.dataDir, runDir, e.Name())).Has(protocol.FileStarted)
-		if !hasRun(s.state, e.Name()) && !isKept {
+		if !hasRun(s.state, e.Name()) && !isKept && e.Name() != protocol.DirVolumes {
 			if err := errors.Join(os.MkdirAll(dest, 0o700), move(dir, dest, e.Name())); err != nil {
 				return err
 			}

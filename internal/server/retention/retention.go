@@ -1,6 +1,6 @@
 // Package retention decides how long the files of tasks stay on the server's machine. A task's log goes with its record,
 // unless its working directory has output that nobody has fetched. Then both stay until somebody removes them. A disk that
-// is short of space costs only the middle of long logs.
+// is short of space costs only the middle of logs; see logs.go.
 //
 // Each operation lists the directories of all attempts.
 package retention
@@ -36,6 +36,7 @@ type Files struct {
 	WorkDir    string // holds the working directories of tasks that ran as other users
 	OutputDir  string // holds the recorded output of pods
 	LookupTask func(work.TaskID) Task
+	Tenants    func() map[string]work.Tenant
 	Disk       func() tasklog.Disk // of RunDir
 
 	RemoveOutput func(runner.ID) error // deletes an entry of OutputDir; optional
@@ -43,8 +44,9 @@ type Files struct {
 
 	prober     fsutil.Prober
 	shortening sync.Mutex
-	nextSweep  time.Time  // back-off after a sweep that could not free enough; guarded by shortening
-	measuring  sync.Mutex // held while Largest reads all directories
+	nextSweep  time.Time               // back-off after MakeRoomForTask found nothing to free; guarded by shortening
+	settled    map[runner.ID]storedLog // the logs that no longer change; guarded by shortening
+	measuring  sync.Mutex              // held while Largest reads all directories
 }
 
 // Attempts are the members of one task's attempts that have left files, oldest first.
@@ -107,6 +109,30 @@ func (f *Files) isOutOfReach(attempts Attempts) bool {
 		_, err := os.Lstat(filepath.Join(f.WorkDir, id.String()))
 		return !errors.Is(err, fs.ErrNotExist)
 	})
+}
+
+// markerOf returns the marker of the file system on which a task left its files, or "".
+func (f *Files) markerOf(attempts Attempts) string {
+	for _, id := range slices.Backward(attempts) {
+		if marker := f.dir(id).WorkDirMarker(); marker != "" {
+			return marker
+		}
+	}
+	return ""
+}
+
+// checkMounted fails if a task's working directory is missing together with the file system that it was on. Nothing would
+// lead to it after a removal.
+func (f *Files) checkMounted(attempts Attempts) error {
+	if !f.isOutOfReach(attempts) {
+		return nil
+	}
+	marker := filepath.Join(f.WorkDir, f.markerOf(attempts))
+	if _, err := os.Lstat(marker); err == nil { // Somebody has deleted the directory by hand.
+		return nil
+	}
+	return work.Conflictf("task %d was not removed, because its files are in %s (process.work_dir), which is not mounted: "+
+		"try again once it is. If that file system is gone for good, an admin can say so with mkdir -p %s", attempts[0].Task, f.WorkDir, marker)
 }
 
 // hasUnfetched reports whether a member has written a file that nobody has fetched. A directory that cannot be read may
@@ -173,8 +199,8 @@ func (f *Files) RecordOwners() (err error) {
 			continue
 		}
 		t := f.LookupTask(task)
-		if hasWorkDir[task] && t.Ended && !f.has(attempts, protocol.FileSpec) && !f.has(attempts, protocol.FileWorkDirLeft) {
-			err = errors.Join(err, os.WriteFile(f.dir(attempts[0]).Path(protocol.FileWorkDirLeft), nil, 0o600))
+		if hasWorkDir[task] && (t.Ended || t.Purged) && !f.has(attempts, protocol.FileSpec) && f.markerOf(attempts) == "" {
+			err = errors.Join(err, f.dir(attempts[0]).NoteWorkDirLeft(f.WorkDir))
 		}
 		if owner, _ := f.OwnerOf(attempts); owner.Tenant == "" && t.Tenant != "" {
 			err = errors.Join(err, f.dir(attempts[0]).WriteVolatile(protocol.FileOwner, t.Owner))
@@ -195,6 +221,11 @@ func (f *Files) Remove(ctx context.Context, attempts Attempts) error {
 	hung := f.checkWorkDir()
 	if hung != nil && f.has(attempts, protocol.FileOwner) {
 		return hung
+	}
+	if hung == nil {
+		if err := f.checkMounted(attempts); err != nil {
+			return err
+		}
 	}
 	if err := f.remove(attempts, hung == nil); err != nil {
 		return work.Conflictf("cannot remove the files of task %d: %s", attempts[0].Task, err)

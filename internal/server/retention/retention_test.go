@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -28,6 +29,7 @@ type store struct {
 func newStore(t *testing.T, tasks ...Task) *store {
 	s := &store{t: t, tasks: tasks}
 	s.Files = &Files{RunDir: t.TempDir(), WorkDir: t.TempDir(), LookupTask: func(id work.TaskID) Task { return s.tasks[id-1] }}
+	s.Tenants = func() map[string]work.Tenant { return nil }
 	return s
 }
 
@@ -133,6 +135,36 @@ func TestPurgeWaitsForAWorkDirThatIsNotMounted(t *testing.T) {
 	unittest.Equal(t, "the owner of the result", owner, ann.Owner)
 }
 
+func TestRemovalWaitsForAWorkDirThatIsNotMounted(t *testing.T) {
+	s := newStore(t, slices.Repeat([]Task{{Owner: protocol.Owner{Tenant: "ann"}, Ended: true}}, 5)...)
+	end := func(task int) {
+		s.write(s.RunDir, fmt.Sprintf("%d.1.0/made", task), 0, 0)
+		s.write(s.WorkDir, fmt.Sprintf("%d.1.0/model.pt", task), 1, 0)
+		unittest.Equal(t, "recording it", s.RecordOwners(), nil)
+	}
+	remove := func(task work.TaskID) error { return s.Remove(t.Context(), s.ByTask()[task]) }
+	end(1)
+	end(2)
+	end(3)
+	s.write(s.RunDir, "4.1.0/log-0", 1, 0) // It ran in a directory of its own.
+
+	mounted := s.WorkDir
+	s.WorkDir = t.TempDir()
+	end(5) // It has written to the bare mount point.
+	err := remove(1)
+	if err == nil || !strings.Contains(err.Error(), "not mounted") || s.ByTask()[1] == nil {
+		t.Fatalf("got %v, want a refusal that keeps the task", err)
+	}
+	unittest.Equal(t, "removing tasks without files there", errors.Join(remove(4), remove(5)), nil)
+	_, marker, _ := strings.Cut(err.Error(), "mkdir -p ")
+	unittest.Equal(t, "removing one after the admin's step", errors.Join(os.MkdirAll(marker, 0o700), remove(3)), nil)
+
+	s.WorkDir = mounted
+	unittest.Equal(t, "removing one that was deleted by hand", errors.Join(os.RemoveAll(mounted+"/2.1.0"), remove(2)), nil)
+	unittest.Equal(t, "removing the first", remove(1), nil)
+	unittest.Equal(t, "results", holders(mounted, "model.pt"), "3")
+}
+
 // Go's module cache has such directories. Only a server that is not root is held up by them.
 func TestRemovalOfReadOnlyDirectories(t *testing.T) {
 	s := newStore(t, Task{Ended: true})
@@ -191,7 +223,7 @@ func TestShortageTakesOnlyTheMiddleOfLongLogs(t *testing.T) {
 		s.Disk = func() tasklog.Disk {
 			return tasklog.Disk{Size: 1 << 40, Free: 10<<30 + int64(38-short-len(holders(s.RunDir, "log-*")))*segment}
 		}
-		if err := s.ShortenLogs(); err != nil {
+		if _, err := s.ShortenLogs(nil); err != nil {
 			t.Fatal(err)
 		}
 		for task, n := range want {

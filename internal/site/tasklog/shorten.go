@@ -82,13 +82,28 @@ func middle(dir string, segmentSize int64, endSegments int) []segment {
 	return slices.Clip(all[first:last])
 }
 
-// spareDisk is a writer's own check, for a program that prints faster than the server looks, or while that is down. It acts
-// later than the server, which can choose among all logs.
-func (w *Writer) spareDisk() {
-	if d := w.disk(); d.Free < d.Reserve()/2 {
-		enough := func() bool { return w.disk().Free >= d.Reserve() }
-		_ = shorten(middle(w.dir, w.segmentSize, w.keepSegments), enough) // The next check tries again.
+// spareDisk is a writer's own check, for a program that prints faster than the server looks, or while that is down. Unless
+// the server has restricted the log, it acts later than the server, which can choose among all logs. It reports whether the
+// log is down to its stubs, and so needs a new segment.
+func (w *Writer) spareDisk() (needsSegment bool) {
+	d := w.disk()
+	below, want := d.Reserve()/2, d.Reserve()
+	keepFree := restrictionOf(w.dir)
+	if keepFree > 0 {
+		below, want = keepFree, keepFree
 	}
+	if d.Free >= below {
+		return false
+	}
+	_ = shorten(middle(w.dir, w.segmentSize, w.keepSegments), func() bool { return w.disk().Free >= want }) // The next check tries again.
+
+	// The margin lets a long log of the same tenant, which frees a segment at a time, spare this one.
+	enough := func() bool { return w.disk().Free >= keepFree-2*w.segmentSize }
+	if keepFree == 0 || enough() {
+		return false
+	}
+	_ = CutToStubs(w.dir, enough)
+	return !w.backpressure // Its reader is waited for at the end of a full segment.
 }
 
 // withinQuota calls write, and once more if the log can make room in a quota that it has met. The quota of a user or of a

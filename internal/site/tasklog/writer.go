@@ -91,10 +91,10 @@ func (w *Writer) writePaced(b []byte, stderr bool) (rotated bool) {
 func (w *Writer) write(b []byte, stderr bool) (rotated bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if beginsMiB := w.offset>>20 != (w.offset+int64(len(b)))>>20; beginsMiB && w.disk != nil {
-		w.spareDisk()
-	}
 	rotated = w.offset-w.begin >= w.segmentSize
+	if beginsMiB := w.offset>>20 != (w.offset+int64(len(b)))>>20; beginsMiB && w.disk != nil && w.spareDisk() {
+		rotated = w.offset > w.begin
+	}
 	if w.log == nil || rotated {
 		w.rotate()
 	}

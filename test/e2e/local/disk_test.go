@@ -5,6 +5,7 @@ package local
 import (
 	"context"
 	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
@@ -14,6 +15,7 @@ import (
 
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/site/hosttest"
+	"github.com/gpupool/gpupool/internal/site/tasklog"
 	"github.com/gpupool/gpupool/test/harness"
 )
 
@@ -66,4 +68,47 @@ func TestTaskFillsDisk(t *testing.T) {
 		os.Chtimes(left, time.Time{}, time.Now().Add(-2*time.Hour))))
 	_, err = submit("true")
 	harness.Must(t, err)
+}
+
+// No log of the array is long enough to have a middle, and together they are larger than the disk.
+func TestOneTenantsLogsCostOthersNothing(t *testing.T) {
+	hosttest.Long(t)
+	t.Parallel()
+	data, dir := t.TempDir(), t.TempDir()
+	if err := syscall.Mount("tmpfs", data, "tmpfs", 0, "size=600m"); err != nil {
+		hosttest.Skip(t, "a small disk to fill, which takes root")
+	}
+	defer syscall.Unmount(data, syscall.MNT_DETACH) //nolint:errcheck // it is mounted
+	s, ctx := &harness.Server{T: t, Data: data, GPUs: "1xH100-80GB", Flags: harness.TrustTenants(t)}, t.Context()
+	s.Start()
+	defer s.Close() // before the unmount
+	c := s.Ready(ctx)
+	s.MustRun("quota", "set", "ann", "--weight", "1")
+	s.MustRun("quota", "set", "bob", "--weight", "1")
+	s.MustRun("run", "-d", "--tenant", "ann", "--dir", dir, "--array", "1-14", "sh", "-c", "head -c 40M /dev/zero; until [ -e go$GPUPOOL_TASK ]; do sleep 0.05; done")
+
+	// Each task ends once the server has had a look at its log, so that speed decides nothing.
+	var next apitype.Task
+	for id := uint64(1); ; id++ {
+		harness.Until(ctx, t, "a task has printed, or waits for the disk", func() bool {
+			next, _ = c.Task(ctx, id)
+			return strings.Contains(next.Reason.Message, "logs of tenant ann") || tasklog.Size(fmt.Sprintf("%s/run/%d.1.0", data, id)) == 40<<20
+		})
+		if next.State == "queued" {
+			break
+		}
+		if tasklog.DiskOf(data).Free < 160<<20 {
+			harness.Until(ctx, t, "ann is held", func() bool { return strings.Contains(s.Log.String(), "logs are filling") })
+		}
+		harness.Must(t, os.WriteFile(fmt.Sprintf("%s/go%d", dir, id), nil, 0o600))
+		s.MustRun("wait", fmt.Sprintf("1[%d]", id))
+	}
+	if got := s.MustRun("run", "--tenant", "bob", "--dir", dir, "head", "-c", "20M", "/dev/zero"); len(got) != 20<<20 {
+		t.Errorf("bob got %d bytes", len(got))
+	}
+	s.MustRun("task", "remove", "1-6")
+	harness.Until(ctx, t, "ann's next task starts", func() bool {
+		next, _ = c.Task(ctx, next.ID)
+		return next.State == "running"
+	})
 }

@@ -25,6 +25,7 @@ import (
 	"log/slog"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -374,7 +375,7 @@ func (r *Runner) Forget(_ context.Context, id runner.ID) error {
 	_ = os.Remove(dir.Path(protocol.DirWork))
 	if dir.Has(protocol.FileOwner) { // Other tasks must not depend on process.work_dir, which may hang.
 		if err := os.Remove(r.workDirOf(id)); errors.Is(err, fs.ErrExist) {
-			_ = os.WriteFile(dir.Path(protocol.FileWorkDirLeft), nil, 0o600) // On a full disk, the server's next start writes it.
+			_ = dir.NoteWorkDirLeft(filepath.Dir(r.workDirOf(id))) // On a full disk, the server's next start writes it.
 		}
 	}
 	return nil

@@ -36,7 +36,7 @@ const (
 	FileStarted        = "started"    // created exclusively by the process that decides whether the member runs
 	FileWorkDirCreated = "made"       // created with the working directory, once an upload is unpacked
 	FileOwner          = "owner.json" // an Owner, if the member has a default working directory
-	FileWorkDirLeft    = "left"       // the member has ended, and left files in process.work_dir
+	FileWorkDirLeft    = "left"       // the member has ended, and left files in process.work_dir; see NoteWorkDirLeft
 	FileFetched        = "fetched"    // a client has stored all that the member had written by this file's time
 	FileKept           = "kept"       // the task's record was purged, and its files stay until somebody removes them
 	FileState          = "state.json" // a ProgramState, once the program runs
