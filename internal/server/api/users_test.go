@@ -21,6 +21,8 @@ import (
 // Local users need no token, get their own tenant, and can run tasks only as themselves.
 func TestPeople(t *testing.T) {
 	w := start(t, options{change: func(c *api.Config) { c.CanRunAsUsers, c.UserTenantLimit = true, 3 }})
+	_, err := w.host.Apply(t.Context(), engine.BindTenant{Tenant: "bob", Owner: "uid bob"}) // The world gave him a token.
+	ok(t, err)
 	user := func(name string, uid uint32, role work.Role) auth.Identity {
 		id := auth.Identity{Kind: auth.KindUser, ID: "uid " + name, Name: name, Role: role, DefaultTenant: name, Owner: "uid " + name,
 			Peer: auth.Peer{UID: uint32(os.Geteuid()), PID: os.Getpid()}, User: &work.User{Name: name, UID: uid, GID: uid}}

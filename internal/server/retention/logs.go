@@ -44,20 +44,30 @@ func (f *Files) ShortenLogs(hold func(tenants []string)) (next time.Duration, er
 	defer f.shortening.Unlock()
 	began, disk, tenants := time.Now(), f.Disk(), f.Tenants()
 	wereHeld := namesOf(tenants, func(t work.Tenant) bool { return t.FillsDisk })
-	var logs []storedLog
-	if disk.Free < holdBelow(disk) || len(wereHeld) > 0 {
-		logs = f.logs()
+	hasChanged := max(disk.Free-f.lastFree, f.lastFree-disk.Free) >= tasklog.SegmentMiB<<20
+	isNear := hasChanged && disk.Free-bytesPerSecond < holdBelow(disk)
+	if disk.Free >= holdBelow(disk) && len(wereHeld) == 0 && !isNear {
+		return timeToFill(disk), nil
 	}
-	scan := time.Since(began)
-	held := heaviest(disk, logs, tenants)
+	f.lastFree = disk.Free
+	logs := f.logs()
+	next = timeToFill(disk)
+	if !hasChanged { // On a disk that is always short, the scans take at most 5 % of a core.
+		next = max(next, 20*time.Since(began))
+	}
+
+	// A restriction does nothing until the disk is short. It is set ahead of that, since programs can outrun the server.
+	short := disk
+	short.Free = min(disk.Free, cutBelow(disk, false))
+	held, restricted := heaviest(disk, logs, tenants), heaviest(short, logs, tenants)
 	isOther := func(t work.Tenant) bool { // The default tenant exists whether or not anybody uses it.
-		return !slices.Contains(held, t.Name) && t.Name != work.ModelsTenant && t.Name != auth.DefaultTenant
+		return !slices.Contains(restricted, t.Name) && t.Name != work.ModelsTenant && t.Name != auth.DefaultTenant
 	}
-	wantFree := cutBelow(disk, len(held) == 1 && len(namesOf(tenants, isOther)) == 0)
+	wantFree := cutBelow(disk, len(restricted) == 1 && len(namesOf(tenants, isOther)) == 0)
 	running, ended := split(logs)
-	for _, l := range running { // This comes first, since the writers go on while the journal is written.
+	for _, l := range running {
 		var keepFree int64
-		if slices.Contains(held, l.tenant) {
+		if slices.Contains(restricted, l.tenant) {
 			keepFree = wantFree
 		}
 		err = errors.Join(err, tasklog.Restrict(l.dir, keepFree))
@@ -71,7 +81,7 @@ func (f *Files) ShortenLogs(hold func(tenants []string)) (next time.Duration, er
 		othersBelow /= 2
 	}
 	err = errors.Join(err, f.shorten(running, othersBelow), f.shorten(ended, othersBelow))
-	return nextLook(disk, scan), err
+	return next, err
 }
 
 func namesOf(tenants map[string]work.Tenant, wanted func(work.Tenant) bool) (names []string) {
@@ -84,12 +94,13 @@ func namesOf(tenants map[string]work.Tenant, wanted func(work.Tenant) bool) (nam
 	return names
 }
 
-// nextLook returns a pause in which programs that print 4 GiB a second cannot fill the disk, unless the scans would then take
-// more than 5 % of a core.
-func nextLook(d tasklog.Disk, scan time.Duration) time.Duration {
-	const bytesPerMillisecond = 4 << 20
-	toFill := time.Duration(min((d.Free-MinFree)/bytesPerMillisecond, 3000)) * time.Millisecond
-	return max(toFill, 100*time.Millisecond, 20*scan)
+// bytesPerSecond is how fast a machine's programs are taken to print at most.
+const bytesPerSecond = 4 << 30
+
+// timeToFill returns how soon they could fill the disk, within the bounds of a sweep's interval.
+func timeToFill(d tasklog.Disk) time.Duration {
+	seconds := min(float64(d.Free-MinFree)/bytesPerSecond, 3)
+	return max(time.Duration(seconds*float64(time.Second)), 100*time.Millisecond)
 }
 
 // heaviest returns, sorted, the tenants to hold. One that is held stays so while it still has much. Otherwise two heavy

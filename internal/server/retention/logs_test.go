@@ -36,6 +36,22 @@ func (s *store) logsMiB() (sum int64) {
 	return sum
 }
 
+func TestLogsAreRestrictedBeforeTheDiskIsShort(t *testing.T) {
+	s := newStore(t)
+	s.addLogs(logsOf{"ann", 7, 55, false})
+	s.addLogs(logsOf{"bob", 1, 100, false})
+	s.Tenants = func() map[string]work.Tenant {
+		return map[string]work.Tenant{"ann": {Name: "ann"}, "bob": {Name: "bob"}}
+	}
+	s.Disk = func() tasklog.Disk { return tasklog.Disk{Size: 2000 << 20, Free: (2000 - s.logsMiB()) << 20} }
+	_, err := s.ShortenLogs(func(held []string) { t.Errorf("%v are held", held) })
+	unittest.Equal(t, "the error", err, nil)
+	unittest.Equal(t, "MiB of logs", s.logsMiB(), 485)
+	links, _ := filepath.Glob(s.RunDir + "/[1-7].1.0/.keep-fre?")
+	all, _ := filepath.Glob(s.RunDir + "/*/.keep-fre?")
+	unittest.Equal(t, "ann's restricted logs, and everybody's", fmt.Sprint(len(links), len(all)), "7 7")
+}
+
 // The disk has 2,000 MiB, so its reserve is 200.
 func TestTheTenantWithMostLogsPays(t *testing.T) {
 	for name, c := range map[string]struct {

@@ -45,6 +45,7 @@ type Files struct {
 	prober     fsutil.Prober
 	shortening sync.Mutex
 	nextSweep  time.Time               // back-off after MakeRoomForTask found nothing to free; guarded by shortening
+	lastFree   int64                   // at the last scan of the logs; guarded by shortening
 	settled    map[runner.ID]storedLog // the logs that no longer change; guarded by shortening
 	measuring  sync.Mutex              // held while Largest reads all directories
 }
