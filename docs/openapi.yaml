@@ -5577,6 +5577,12 @@ components:
           type: integer
         name:
           type: string
+        namesake_problem:
+          description: Why the Unix user or group of its name is refused, and the remedy; only for callers who see all tenants
+          type: string
+        owner:
+          description: The Unix user or group that it belongs to, as 'uid 1001' or 'gid 1001'; only for callers who see all tenants
+          type: string
         problem:
           description: Why its entry in the configuration file was refused; it keeps its earlier quotas
           type: string
@@ -7977,6 +7983,13 @@ paths:
             maximum: 1000
             minimum: 1
             type: integer
+        - description: "Leave out the tasks that other members of the tenant have submitted: other Unix users, tokens or people who sign in"
+          explode: false
+          in: query
+          name: mine
+          schema:
+            description: "Leave out the tasks that other members of the tenant have submitted: other Unix users, tokens or people who sign in"
+            type: boolean
       responses:
         "200":
           content:
@@ -8118,6 +8131,13 @@ paths:
           name: brief
           schema:
             description: Omit start estimates and the reasons why tasks do not fit, which are costly
+            type: boolean
+        - description: "Leave out the tasks that other members of the tenant have submitted: other Unix users, tokens or people who sign in"
+          explode: false
+          in: query
+          name: mine
+          schema:
+            description: "Leave out the tasks that other members of the tenant have submitted: other Unix users, tokens or people who sign in"
             type: boolean
       responses:
         "200":
