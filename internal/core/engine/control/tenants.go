@@ -163,12 +163,7 @@ func (am *Admin) BindTenant(ev BindTenant) error {
 	case old == nil:
 		return work.NotFoundf("tenant %q not found", ev.Tenant)
 	case old.Owner == "":
-		t := *old
-		t.Owner = ev.Owner
-		if t.Source == work.FromDefaults && ev.UserLimitGPUs > 0 {
-			t.LimitGPUs = max(ev.UserLimitGPUs, t.GuaranteeGPUs)
-		}
-		am.storeTenant(t)
+		am.storeTenant(quota.WithOwner(*old, ev.Owner, ev.UserLimitGPUs))
 	case old.Owner != ev.Owner:
 		return work.Conflictf("tenant %s belongs to %s", ev.Tenant, old.Owner)
 	}
