@@ -67,7 +67,7 @@ func (j record) state() jobState {
 		code = "DL"
 	case reason == work.TimeLimitReached:
 		code = "TO"
-	case reason == work.HostLost || reason == work.GPUFailed:
+	case (reason == work.HostLost || reason == work.GPUFailed) && j.option("requeue") != "0": // Such a job fails for its option.
 		code = "NF"
 	case j.Exit != nil && j.Exit.OOM:
 		code = "OOM"

@@ -144,7 +144,10 @@ func (ex *Explainer) Explain(id work.TaskID) (Explanation, error) {
 			g.Number, g.Health, ex.inventory.OutOfServiceReason(g.Number))
 	case t.CurrentLease != nil && t.CurrentLease.Closing:
 		x.Reason = t.CurrentLease.Reason
-		x.Reason.Msg += "; its processes are being stopped, then it is " + string(t.CurrentLease.NextState)
+		x.Reason.Msg += "; its processes are being stopped"
+		if t.CurrentLease.NextState != work.Queued || !t.Spec.ForbidsRequeue() { // Otherwise the reason says what follows.
+			x.Reason.Msg += ", then it is " + string(t.CurrentLease.NextState)
+		}
 	}
 
 	x.Reason.Msg += ex.whyNotParked(t)
