@@ -52,8 +52,8 @@ func (r *Runner) majorVersion() (major int) {
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 	defer cancel()
 	args := append(slices.Clip(r.opts.Command[1:]), "--version")
-	out, _ := exec.CommandContext(ctx, r.opts.Command[0], args...).Output() //nolint:gosec // It is the admin's podman.command.
-	_, version, _ := strings.Cut(string(out), " version ")                  // as in "podman version 6.0.1"
+	out, _ := exec.CommandContext(ctx, r.opts.Command[0], args...).Output()
+	_, version, _ := strings.Cut(string(out), " version ") // as in "podman version 6.0.1"
 	_, _ = fmt.Sscanf(version, "%d", &major)
 	return major
 }
