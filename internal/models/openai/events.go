@@ -2,6 +2,7 @@ package openai
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/json"
 	"strings"
 )
@@ -16,7 +17,13 @@ type eventFilter struct {
 	exchange       *exchange // the request and its response
 	closeDelimited bool      // the response ends with its connection, so a crash looks like its end
 
-	partial        []byte   // the incomplete line that is held back
+	// sendPart sends what is ready up to the middle of a line. It keeps a long line from being in memory at once.
+	sendPart func([]byte) error
+	err      error // A long line could not be relayed, so the stream must end.
+
+	partial        []byte   // the incomplete line that is held back, while it is short
+	long           *stash   // replaces partial
+	passesData     bool     // the incomplete line is data that could not be held back
 	pos            position // where the output stands within an event
 	dropBlank      bool     // the blank line that follows belongs to a dropped event
 	decoder        eventDecoder
@@ -24,8 +31,9 @@ type eventFilter struct {
 	tokens         int // passed on since the last takeTokens
 	finishedTokens int // tokens of the choices that have ended, which llama.cpp reports one by one
 
-	expectsEnd bool // the stream is of an API that marks its end
-	ended      bool // a final event has been seen
+	awaitsEvent bool // the stream must have an event, and has had none
+	expectsEnd  bool // the stream is of an API that marks its end
+	ended       bool // a final event has been seen
 }
 
 // filter takes the next bytes from the engine, and appends to out those that are ready for the client.
@@ -37,6 +45,14 @@ func (f *eventFilter) filter(out, piece []byte) ([]byte, position) {
 		}
 		line := piece[:end]
 		piece = piece[end:]
+		if f.long != nil {
+			if out = f.holdLong(out, line); f.long != nil {
+				out = f.releaseLong(out)
+			} else { // Its end did not fit, and has been passed on with the rest.
+				out = f.filterLine(out, nil)
+			}
+			continue
+		}
 		if f.partial != nil {
 			line = append(f.partial, line...)
 			f.partial = nil
@@ -57,19 +73,71 @@ func lineEnd(b []byte) int {
 	return -1
 }
 
-// holdPartial buffers an incomplete line that may become a data field, an event field or a blank line. Any other line,
-// or one that outgrows maxBuffered, is passed on unparsed.
+// holdPartial buffers an incomplete line that may become a data field, an event field or a blank line. Any other line is
+// passed on unparsed.
 func (f *eventFilter) holdPartial(out, piece []byte) []byte {
-	f.partial = append(f.partial, piece...)
-	start := string(f.partial[:min(len(f.partial), len("data:"))])
+	switch {
+	case f.pos == withinLine:
+		return append(out, piece...)
+	case f.long != nil:
+		return f.holdLong(out, piece)
+	}
+	line := append(f.partial, piece...)
+	f.partial = nil
+	start := string(line[:min(len(line), len("data:"))])
 	isField := strings.HasPrefix("data:", start) || strings.HasPrefix("event", start) || start == "\r" //nolint:gocritic // start may be only a prefix of the field name.
-	if isField && f.pos != withinLine && len(f.partial) <= maxBuffered {
+	switch {
+	case !isField:
+		f.noteOtherLine(line)
+		f.pos = withinLine
+		return append(out, line...)
+	case len(line) > freeStashBytes:
+		f.long = &stash{exchange: f.exchange}
+		return f.holdLong(out, line)
+	}
+	f.partial = line
+	return out
+}
+
+// holdLong adds to the long line. If its stash takes no more, the line is passed on unparsed, at the client's pace.
+func (f *eventFilter) holdLong(out, piece []byte) []byte {
+	if _, err := f.long.Write(piece); err == nil {
 		return out
 	}
-	out = append(out, f.partial...)
-	f.partial = nil
-	f.pos = withinLine
+	f.pos, f.passesData = withinLine, true
+	return append(f.drainLong(out), piece...)
+}
+
+// releaseLong is filterLine for the long line, which is complete.
+func (f *eventFilter) releaseLong(out []byte) []byte {
+	f.editLong(func(line []byte) []byte { return f.filterLine(nil, line) })
+	return f.drainLong(out)
+}
+
+func (f *eventFilter) editLong(change func([]byte) []byte) {
+	f.err = cmp.Or(f.err, f.exchange.uploadError(f.long.edit(change)))
+	f.decoder = eventDecoder{} // It has the line's text.
+}
+
+func (f *eventFilter) drainLong(out []byte) []byte {
+	if f.err == nil {
+		out, f.err = f.long.drain(out, f.sendPart)
+	}
+	f.close()
 	return out
+}
+
+// close frees the long line.
+func (f *eventFilter) close() {
+	f.long.close()
+	f.long = nil
+}
+
+// noteOtherLine observes a line, or its start, that is neither data nor an event's name. Some programs send plain text or
+// NDJSON as an event stream, which is then their answer.
+func (f *eventFilter) noteOtherLine(line []byte) {
+	isSyntax := line[0] == ':' || bytes.HasPrefix(line, []byte("id:")) || bytes.HasPrefix(line, []byte("retry:"))
+	f.awaitsEvent = f.awaitsEvent && isSyntax
 }
 
 // filterLine appends one line to out, possibly rewritten, unless it belongs to a dropped event.
@@ -80,13 +148,14 @@ func (f *eventFilter) filterLine(out, line []byte) []byte {
 	f.dropBlank = false
 	switch {
 	case f.pos == withinLine: // This is the rest of a line that holdPartial has passed on.
-		f.pos = afterData
+		f.pos, f.awaitsEvent, f.passesData = afterData, f.awaitsEvent && !f.passesData, false
 	case len(text) == 0:
 		f.pos = betweenEvents
 		if dropBlank {
 			return out
 		}
 	case isData:
+		f.awaitsEvent = false
 		forward := f.observe(bytes.TrimSpace(data))
 		if !forward && f.pos == betweenEvents { // An event can be dropped only if none of it has been sent.
 			f.dropBlank = true
@@ -103,19 +172,42 @@ func (f *eventFilter) filterLine(out, line []byte) []byte {
 		// An event's name may come before or after its data. The positions are ordered, so this advances betweenEvents
 		// to beforeData, and leaves afterData as it is.
 		f.pos = max(f.pos, beforeData)
+	default:
+		f.noteOtherLine(line)
 	}
 	return append(out, line...)
 }
 
 // finish reports whether the stream was complete. If so, it also appends the line that was held back.
-func (f *eventFilter) finish(out []byte) ([]byte, bool) {
-	if f.partial != nil {
-		last := f.filterLine(nil, f.partial)
-		if f.ended || !f.expectsEnd {
-			out = append(out, last...)
+func (f *eventFilter) finish(out []byte) (_ []byte, complete bool) {
+	isCut := f.passesData && (f.closeDelimited || f.awaitsEvent)
+	isComplete := func() bool { return !isCut && !f.awaitsEvent && (f.ended || !f.expectsEnd) }
+	filterLast := func(line []byte) []byte {
+		if isCut = f.isCut(line); isCut {
+			return nil
 		}
+		if last := f.filterLine(nil, line); isComplete() {
+			return last
+		}
+		return nil
 	}
-	return out, f.ended || !f.expectsEnd
+	if f.long != nil {
+		f.editLong(filterLast)
+		out = f.drainLong(out)
+	} else if f.partial != nil {
+		out = append(out, filterLast(f.partial)...)
+	}
+	return out, isComplete()
+}
+
+// isCut reports whether a last line that lacks its terminator also lacks some of its data. It assumes so for a first event,
+// unless the data show otherwise.
+func (f *eventFilter) isCut(line []byte) bool {
+	data, isData := bytes.CutPrefix(line, []byte("data:"))
+	if data = bytes.TrimSpace(data); isData && (json.Valid(data) || string(data) == "[DONE]" || bytes.HasSuffix(line, []byte("\r"))) {
+		return false
+	}
+	return f.awaitsEvent || f.closeDelimited && !f.ended && isData && bytes.HasPrefix(data, []byte("{"))
 }
 
 func (f *eventFilter) takeTokens() (n int) {

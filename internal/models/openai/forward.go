@@ -79,7 +79,7 @@ func (x *exchange) forward(ctx context.Context, e endpoint.Engine) (err error) {
 		x.reportFailure(ctx, e, err.Error())
 		return errors.Join(errEngineLost, err)
 	}
-	defer resp.Body.Close()
+	defer func() { _ = resp.Body.Close() }() // readAhead may have replaced it.
 	return x.handleResponse(ctx, e, resp)
 }
 

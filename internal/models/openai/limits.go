@@ -43,9 +43,15 @@ func (o *openRequests) add(x openRequests) {
 	o.disk += x.disk
 }
 
+// keyRequests are the open requests of one key.
+type keyRequests struct {
+	openRequests
+	editing sync.Mutex // see stash.edit
+}
+
 type tenantLoad struct {
 	open     openRequests
-	byKey    map[string]*openRequests
+	byKey    map[string]*keyRequests
 	inFlight int // see MaxInFlight
 	tokens   *tokenBudget
 }
@@ -94,6 +100,7 @@ type admission struct {
 	limits *Limits
 	laneID
 	load           *tenantLoad
+	ofKey          *keyRequests
 	budgets        []*tokenBudget
 	reservedTokens int
 	own            openRequests
@@ -114,7 +121,7 @@ func (l *Limits) admit(c Caller, now time.Time) (*admission, error) {
 	}
 	load := l.tenants[tenant]
 	if load == nil {
-		load = &tenantLoad{byKey: map[string]*openRequests{}, tokens: newBudget(l.TokensPerMinute,
+		load = &tenantLoad{byKey: map[string]*keyRequests{}, tokens: newBudget(l.TokensPerMinute,
 			"tenant %s has exceeded its limit of %g tokens per minute (limits.model_tokens)",
 			tenant, l.TokensPerMinute)}
 		l.tenants[tenant] = load
@@ -135,7 +142,8 @@ func (l *Limits) admit(c Caller, now time.Time) (*admission, error) {
 		return nil, Refusal(work.CodeRate, fmt.Sprintf("this key has reached its limit of %d requests per minute",
 			c.RequestsPerMinute), waitFor(key.requests, 1, now))
 	}
-	load.byKey[c.Key] = cmp.Or(load.byKey[c.Key], &openRequests{})
+	a.ofKey = cmp.Or(load.byKey[c.Key], &keyRequests{})
+	load.byKey[c.Key] = a.ofKey
 	a.add(openRequests{count: 1})
 	return a, nil
 }
@@ -162,7 +170,7 @@ func (l *Limits) loadOfKey(c Caller) keyLoad {
 func (a *admission) add(x openRequests) {
 	a.own.add(x)
 	a.load.open.add(x)
-	a.load.byKey[a.key].add(x)
+	a.ofKey.add(x)
 }
 
 func tooMany(format string, args ...any) error {
@@ -178,7 +186,7 @@ func (a *admission) enter(model string, useLane bool) (backlog bool, err error) 
 	queue := l.lanes[a.laneID]
 	backlog = useLane && queue != nil && queue.open >= batchSize
 	switch {
-	case l.MaxOpen > 0 && a.load.byKey[a.key].count > l.MaxOpen:
+	case l.MaxOpen > 0 && a.ofKey.count > l.MaxOpen:
 		return false, tooMany("this key has %d open requests, which is its limit", l.MaxOpen)
 	case backlog:
 		queue.isBatch.Store(true)
@@ -229,11 +237,11 @@ func (a *admission) setReserved(tokens int) {
 	a.reservedTokens = tokens
 }
 
-// reserveBytes counts n more bytes of the request's body.
+// reserveBytes counts n more bytes of the request's body, or of what is held back of its response.
 func (a *admission) reserveBytes(n int, onDisk bool) error {
 	a.limits.mu.Lock()
 	defer a.limits.mu.Unlock()
-	key, tenant := a.load.byKey[a.key], a.load.open
+	key, tenant := a.ofKey, a.load.open
 	what, limit, more := "requests", a.limits.MaxBodyBytes, openRequests{memory: n}
 	used := max(key.memory+n, (tenant.memory+n)/tenantFactor)
 	if onDisk {
@@ -247,12 +255,23 @@ func (a *admission) reserveBytes(n int, onDisk bool) error {
 	return nil
 }
 
+// releaseBytes takes back reserveBytes before the request ends.
+func (a *admission) releaseBytes(n int, onDisk bool) {
+	a.limits.mu.Lock()
+	defer a.limits.mu.Unlock()
+	if onDisk {
+		a.add(openRequests{disk: -n})
+	} else {
+		a.add(openRequests{memory: -n})
+	}
+}
+
 func (a *admission) release() {
 	a.limits.mu.Lock()
 	defer a.limits.mu.Unlock()
 	a.setReserved(0)
 	a.add(openRequests{-1, -a.own.memory, -a.own.disk})
-	if a.load.byKey[a.key].count == 0 {
+	if a.ofKey.count == 0 {
 		delete(a.load.byKey, a.key)
 	}
 	if a.inFlight {

@@ -21,14 +21,23 @@ const (
 // bodyMemory is what the bodies of all requests take together.
 type bodyMemory struct {
 	held, unread atomic.Int64
-	parsing      sync.Mutex // Only one spooled body at a time is loaded for parsing.
+	parsing      sync.Mutex // Only one spooled request at a time is loaded for parsing.
+	editing      sync.Mutex // Likewise for the stashes of responses.
+}
+
+// reserve adds n bytes to those held, unless that would exceed maxTotalHeld.
+func (m *bodyMemory) reserve(n int64) bool {
+	if m.held.Add(n) > maxTotalHeld {
+		m.held.Add(-n)
+		return false
+	}
+	return true
 }
 
 // reserveMemory reserves memory for a body of n bytes and its rewritten copy, until the request ends. It reports false
 // if that would exceed maxTotalHeld.
 func (x *exchange) reserveMemory(n int64) bool {
-	if x.gateway.memory.held.Add(2*n) > maxTotalHeld {
-		x.gateway.memory.held.Add(-2 * n)
+	if !x.gateway.memory.reserve(2 * n) {
 		return false
 	}
 	x.reservedBytes += 2 * n

@@ -27,13 +27,7 @@ func (x *exchange) mistakeIn(resp *http.Response) *Error {
 	if resp.StatusCode < http.StatusBadRequest || isTransient || !x.isInference() || resp.Header.Get("Content-Encoding") != "" {
 		return nil
 	}
-	body := bufio.NewReaderSize(resp.Body, maxErrorBytes)
-	head, _ := body.Peek(maxErrorBytes) // The next read repeats an error.
-	resp.Body = struct {
-		io.Reader
-		io.Closer
-	}{body, resp.Body}
-	said := parseEngineError(resp.StatusCode, head)
+	said := parseEngineError(resp.StatusCode, peekError(resp))
 	e := x.explain(said)
 	if e == nil {
 		return nil
@@ -41,6 +35,17 @@ func (x *exchange) mistakeIn(resp *http.Response) *Error {
 	e.Status, e.cause = cmp.Or(e.Status, http.StatusBadRequest), e.Message
 	e.Message += " (its engine says: " + said.Message + ")"
 	return e
+}
+
+// peekError returns the start of an engine's error, and leaves it readable.
+func peekError(resp *http.Response) []byte {
+	body := bufio.NewReaderSize(resp.Body, maxErrorBytes)
+	head, _ := body.Peek(maxErrorBytes) // The next read repeats an error.
+	resp.Body = struct {
+		io.Reader
+		io.Closer
+	}{body, resp.Body}
+	return head
 }
 
 // explain recognises a mistake in an engine's error. The texts are those of llama.cpp's tools/server (server-context.cpp,

@@ -18,7 +18,7 @@ const maxBuffered = 16 << 20
 
 // relay passes an engine's response to the client, in one of three ways:
 //   - Server-sent events are relayed as they arrive, through an eventFilter.
-//   - An error, or JSON of a known and moderate length, is read whole by relayDocument.
+//   - An error, or JSON of a known and moderate length, is relayed in one piece by relayDocument.
 //   - Anything else, such as audio, is relayed as it arrives, through a chunkFilter.
 //
 // A client that asked for a stream may have been sent keep-alives while it waited. Its response has then begun as an
@@ -28,18 +28,24 @@ func (x *exchange) relay(resp *http.Response) error {
 	readable := resp.Header.Get("Content-Encoding") == "" && x.r.Method != http.MethodHead // There is an uncompressed body.
 	if readable && mediaType == "text/event-stream" && resp.StatusCode < http.StatusMultipleChoices {
 		x.client.keepAlive(nil) // With nil, keep-alives do not wait for an engine: there is one already.
-		return x.relayStream(resp, &eventFilter{
-			exchange:       x,
-			closeDelimited: resp.ContentLength < 0 && len(resp.TransferEncoding) == 0,
-		}, x.ticket.ShouldBuffer)
+		events := &eventFilter{exchange: x, closeDelimited: endsWithConnection(resp), awaitsEvent: x.claimsAnswer(resp)}
+		return x.relayStream(resp, events, x.ticket.ShouldBuffer)
 	}
 	streamBegun := x.client.stopKeepAlive()
+	if err := x.checkEnd(resp, mediaType); err != nil {
+		return errors.Join(errEngineLost, err)
+	}
+	if streamBegun || readable && resp.StatusCode >= http.StatusBadRequest {
+		return x.relayDocument(resp, streamBegun)
+	}
 	// Simple servers send JSON without a type, or as text.
 	isJSON := readable && (strings.Contains(mediaType, "json") || mediaType == "" || mediaType == "text/plain")
 	namesTarget := isJSON && x.selection != nil // That takes the whole document.
 	if namesTarget && resp.ContentLength < 0 && !x.req.stream {
-		if err := findLength(resp); err != nil {
+		if whole, err := x.readAhead(resp, maxHeldBody); err != nil {
 			return errors.Join(errEngineLost, err)
+		} else if whole != nil {
+			resp.ContentLength = whole.size
 		}
 	}
 	// The last clause reserves memory for the whole body. If there is too little, the body is streamed instead.
@@ -47,7 +53,7 @@ func (x *exchange) relay(resp *http.Response) error {
 		resp.ContentLength >= 0 && resp.ContentLength <= maxBuffered &&
 		x.reserveForResponse(resp.ContentLength)
 	switch {
-	case streamBegun, readable && resp.StatusCode >= http.StatusBadRequest, isDocument:
+	case isDocument:
 		return x.relayDocument(resp, streamBegun)
 	case resp.StatusCode >= http.StatusBadRequest:
 		x.usage.setError(&Error{Status: resp.StatusCode, fromEngine: true})
@@ -61,56 +67,80 @@ func (x *exchange) relay(resp *http.Response) error {
 	return x.relayStream(resp, &chunkFilter{exchange: x, isJSON: isJSON}, x.ticket.ShouldBuffer)
 }
 
-// findLength sets the ContentLength of a response that is no longer than maxHeldBody. It leaves the body readable.
-func findLength(resp *http.Response) error {
-	head, err := io.ReadAll(io.LimitReader(resp.Body, maxHeldBody+1))
-	if len(head) <= maxHeldBody {
-		resp.ContentLength = int64(len(head))
-	}
-	resp.Body = struct {
-		io.Reader
-		io.Closer
-	}{io.MultiReader(bytes.NewReader(head), resp.Body), resp.Body}
-	return err
-}
-
-// relayDocument relays a response in one piece. If keep-alives have begun a stream, it becomes an event.
+// relayDocument relays a response in one piece. If keep-alives have begun a stream, it becomes an event. Otherwise the
+// caller has reserved memory for it, unless it is an error.
 func (x *exchange) relayDocument(resp *http.Response, streamBegun bool) error {
-	buffer := bytes.NewBuffer(make([]byte, 0, min(max(resp.ContentLength, 0), maxBuffered)+bytes.MinRead))
-	if _, err := buffer.ReadFrom(io.LimitReader(resp.Body, maxBuffered)); err != nil {
+	switch {
+	case resp.StatusCode >= http.StatusBadRequest:
+		return x.relayError(resp, streamBegun)
+	case streamBegun:
+		return x.relayAsEvent(resp)
+	}
+	buffer := bytes.NewBuffer(make([]byte, 0, resp.ContentLength+bytes.MinRead))
+	if _, err := buffer.ReadFrom(resp.Body); err != nil {
 		return errors.Join(errEngineLost, err)
 	}
-	body := buffer.Bytes()
+	x.release() // Tell the scheduler that the engine has finished the request.
+	x.client.sendDocument(resp, x.observeDocument(buffer.Bytes()))
+	return nil
+}
+
+// observeDocument accounts for a whole response, and returns it as the client gets it.
+func (x *exchange) observeDocument(body []byte) []byte {
+	x.indexResponse(body) // For the Responses API, record the ID of this response.
+	x.usage.countDocument(body)
+	return x.rename.document(body)
+}
+
+func (x *exchange) relayError(resp *http.Response, streamBegun bool) error {
+	body, isCut, err := readError(resp.Body)
+	if err != nil {
+		return errors.Join(errEngineLost, err)
+	}
 	if resp.StatusCode == http.StatusServiceUnavailable && bytes.Contains(body, []byte("Loading model")) { // llama.cpp is restarting.
 		x.deliveries--
 		return errEngineLost
 	}
-	x.release() // Tell the scheduler that the engine has finished the request.
-	if resp.StatusCode >= http.StatusBadRequest {
-		e := parseEngineError(resp.StatusCode, body)
-		if streamBegun {
-			return e
-		}
-		x.usage.setError(e)
-		x.client.sendDocument(resp, completeEngineError(body, e, x.client.dialect))
-		return nil
+	x.release()
+	e := parseEngineError(resp.StatusCode, body)
+	if streamBegun {
+		return e
 	}
-	x.indexResponse(body) // For the Responses API, record the ID of this response.
-	x.usage.countDocument(body)
-	body = x.rename.document(body)
-	if !streamBegun {
-		x.client.sendDocument(resp, body)
-		return nil
+	x.usage.setError(e)
+	if isCut {
+		body = restoreErrorType(body, e.typeIn(x.client.dialect))
 	}
-	var line bytes.Buffer
-	if json.Compact(&line, body) != nil || x.client.dialect != openAI {
+	x.client.sendDocument(resp, completeEngineError(body, e, x.client.dialect))
+	return nil
+}
+
+// relayAsEvent relays a JSON document as the only event of a stream that keep-alives have begun.
+func (x *exchange) relayAsEvent(resp *http.Response) error {
+	whole, err := x.readAhead(resp, maxBuffered)
+	if err != nil {
+		return errors.Join(errEngineLost, err)
+	}
+	x.release()
+	isEvent := false
+	if whole != nil {
+		err = whole.edit(func(body []byte) []byte {
+			line := bytes.NewBufferString("data: ")
+			isEvent = json.Compact(line, x.observeDocument(body)) == nil && x.client.dialect == openAI
+			return append(line.Bytes(), "\n\ndata: [DONE]\n\n"...)
+		})
+	}
+	if err != nil || !isEvent {
 		return &Error{
 			Status: http.StatusBadGateway,
 			Message: fmt.Sprintf("expected an event stream from the engine of model %s, got %q",
 				x.model.Name, resp.Header.Get("Content-Type")),
 		}
 	}
-	return x.client.send(resp, fmt.Appendf(nil, "data: %s\n\ndata: [DONE]\n\n", &line), betweenEvents)
+	last, err := whole.drain(nil, func(part []byte) error { return x.client.send(resp, part, withinLine) })
+	if err != nil {
+		return err
+	}
+	return x.client.send(resp, last, betweenEvents)
 }
 
 // streamFilter observes the pieces of a response on their way to the client.
@@ -136,25 +166,38 @@ func (x *exchange) relayStream(resp *http.Response, f streamFilter, shouldBuffer
 	sent := false
 	p := &pacer{exchange: x, resp: resp}
 	defer p.flush() //nolint:errcheck // What is held goes before the error that ends the response.
+	if isEvents {
+		defer events.close()
+		events.sendPart = func(part []byte) error {
+			sent = true
+			return p.add(piece{data: part, pos: withinLine}, false /* hold */)
+		}
+	}
 	for {
 		in.fill()
 		readAt, hold := time.Now(), shouldBuffer()
 		data, err := in.take(isEvents && hold) // The pacer sends a piece whole, and its buffer lasts only token by token.
 		var pos position
-		out, pos = f.filter(out[:0], data)
+		out, pos = f.filter(out, data)
 		complete := false
 		if errors.Is(err, io.EOF) || err != nil && x.sawDone { // Many clients hang up as soon as they read [DONE].
 			out, complete = f.finish(out)
+		}
+		if isEvents && events.err != nil {
+			return events.err
 		}
 		if complete {
 			x.release()
 		}
 		tokens := f.takeTokens()
-		if len(out) > 0 || complete {
+		// Until the first event has its data, another engine can take over. Only comments need not wait for that.
+		mustWait := isEvents && !sent && events.awaitsEvent && (pos == beforeData || err != nil) && len(out) <= maxRead
+		if len(out) > 0 && !mustWait || complete {
 			sent = true
 			if err := p.add(piece{out, pos, tokens}, hold); err != nil {
 				return err
 			}
+			out = out[:0]
 		}
 		switch {
 		case complete:

@@ -1,7 +1,6 @@
 package openai
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -131,16 +130,20 @@ func (x *exchange) collided(resp *http.Response) bool {
 	if x.claim == nil || x.alone || !isError && (resp.StatusCode != http.StatusOK || x.limit() == 0) {
 		return false
 	}
-	body, err := io.ReadAll(io.LimitReader(resp.Body, maxBuffered))
-	resp.Body = struct {
-		io.Reader
-		io.Closer
-	}{io.MultiReader(bytes.NewReader(body), resp.Body), resp.Body} // The next read repeats an error.
 	if isError {
-		return isFullContext(string(body))
+		return isFullContext(string(peekError(resp)))
+	}
+	whole, err := x.readAhead(resp, maxBuffered)
+	if whole == nil {
+		return err == nil // Its length is unknown, and alone it needs no limit. The next read repeats an error.
 	}
 	var u Usage
-	return err == nil && (!u.countDocument(body) || u.OutputTokens >= x.limit())
+	isDocument := false
+	err = whole.edit(func(body []byte) []byte {
+		isDocument = u.countDocument(body)
+		return body
+	})
+	return err != nil || !isDocument || u.OutputTokens >= x.limit()
 }
 
 func isFullContext(engineError string) bool {

@@ -86,7 +86,7 @@ func slotControl(e endpoint.Engine) engine.LlamaSlots {
 		case err != nil:
 			return nil, errors.Join(errEngineLost, err)
 		case resp.StatusCode != http.StatusOK:
-			return nil, parseEngineError(resp.StatusCode, answer)
+			return nil, parseEngineError(resp.StatusCode, answer[:min(len(answer), maxErrorBytes)])
 		}
 		return answer, nil
 	}

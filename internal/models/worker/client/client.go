@@ -61,7 +61,10 @@ type dialFailure struct {
 func Connect(ctx context.Context, p Programs, id runner.ID, log *slog.Logger, onReport func(protocol.Report), onUsage func(protocol.Usage)) *Conn {
 	c := &Conn{programs: p, id: id, term: rand.Text(), log: log, onReport: onReport, onUsage: onUsage}
 	c.pending, c.dials = make(chan protocol.DesiredState, 1), make(chan struct{}, maxDials)
-	c.HTTP = &http.Transport{MaxIdleConnsPerHost: 256, IdleConnTimeout: time.Minute, DisableCompression: true, DialContext: c.dial}
+	c.HTTP = &http.Transport{
+		MaxIdleConnsPerHost: 256, IdleConnTimeout: time.Minute, DisableCompression: true, DialContext: c.dial,
+		MaxResponseHeaderBytes: 64 << 10, // The default would let an engine take 10 MiB for each request.
+	}
 	ctx, c.stop = context.WithCancel(ctx)
 	c.closed = ctx.Done()
 	c.aborted, c.abort = context.WithCancelCause(context.WithoutCancel(ctx))
