@@ -59,9 +59,10 @@ func (e *Error) typeIn(d dialect) string {
 	return "api_error"
 }
 
-// isServerFault reports whether the error is a failure or a lack of capacity, rather than the client's mistake.
+// isServerFault reports whether the error is a failure or a lack of capacity, rather than the client's mistake or a
+// fault of the host that has its media.
 func (e *Error) isServerFault() bool {
-	return e.Status >= http.StatusInternalServerError || e.Status == http.StatusTooManyRequests
+	return e.Status >= http.StatusInternalServerError && e.Code != codeMediaHost || e.Status == http.StatusTooManyRequests
 }
 
 // label names the error in usage records.

@@ -36,6 +36,8 @@ type exchange struct {
 	ticket        *endpoint.Ticket // the request's handle in the model scheduler
 	mediaEdits    []mediaEdit      // that prepare found to be needed
 	mediaInlined  bool             // the body has had its edits
+	withURLs      *request         // the body before its media were fetched; nil if none were
+	media         *mediaFile       // nil unless the body refers to it
 	slotRequest   slots.Request
 
 	// These are for an engine whose requests share one context.

@@ -72,8 +72,11 @@ func (x *exchange) asReceived() payload {
 	if x.selection != nil { // The next leader may choose another target.
 		q = x.selection.original
 	}
+	if x.withURLs != nil { // With its media, it might be over the limit of a body.
+		q = x.withURLs
+	}
 	switch {
-	case x.selection != nil && q.spool != nil:
+	case q != &x.req && q.spool != nil:
 		return q.spool.payload("")
 	case q.upload != nil:
 		return q.upload.payload(q.model)

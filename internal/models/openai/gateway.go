@@ -175,6 +175,7 @@ func (g *Gateway) serve(w http.ResponseWriter, x *exchange) {
 		if s := x.selection; s != nil && s.original != nil {
 			s.original.close()
 		}
+		x.closeMedia()
 		g.memory.held.Add(-x.reservedBytes)
 	}()
 	if err := x.readRequest(w, admitted); err != nil {
@@ -231,7 +232,8 @@ func (x *exchange) admitToModel() (event.RequestArrived, error) {
 // recordRejection records a fault of the server as a failed request of the model, and any other error as a refusal.
 func (x *exchange) recordRejection(err error) {
 	e := asError(err)
-	if x.model == nil || !e.isServerFault() {
+	isCallersLimit := e.Status == http.StatusTooManyRequests // Its media have exceeded its bytes in flight.
+	if x.model == nil || !e.isServerFault() || isCallersLimit {
 		x.noteRefusal(err)
 		return
 	}

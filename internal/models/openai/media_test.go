@@ -29,8 +29,8 @@ func mediaServers(t *testing.T, kind string, rules engine.MediaRules) (g *Gatewa
 	mux.Handle("/inside", http.RedirectHandler(forbidden.URL, http.StatusFound))
 	mux.Handle("/loop", http.RedirectHandler("/loop", http.StatusFound))
 	mux.HandleFunc("/endless", func(w http.ResponseWriter, _ *http.Request) {
-		for err := error(nil); err == nil; {
-			_, err = w.Write(make([]byte, 1<<20))
+		for err, block := error(nil), make([]byte, 1<<20); err == nil; {
+			_, err = w.Write(block)
 		}
 	})
 	mux.HandleFunc("/cut", func(w http.ResponseWriter, _ *http.Request) { w.Header().Set("Content-Length", "9") })
@@ -127,7 +127,7 @@ func TestFieldsThatNoEngineReadsAreNoMedia(t *testing.T) {
 func TestMediaAreBounded(t *testing.T) {
 	g, listed, _ := mediaServers(t, "sglang", engine.MediaRules{})
 	for images, want := range map[string]string{
-		`"` + listed + `/endless"`:          "at most 64 MiB",
+		`"` + listed + `/endless"`:          "at most 256 MiB",
 		`"` + listed + `/loop"`:             "stopped after 10 redirects",
 		`"` + listed + `/missing?key=hush"`: "404 Not Found",
 		`"` + listed + `/cut"`:              "unexpected EOF",

@@ -117,9 +117,9 @@ func (x *exchange) rewrite(e endpoint.Engine, list *listing) (payload, error) {
 		}
 		x.hideUsage = !list.dialect.StreamsTimings && x.requestUsage(body)
 		if q.spool != nil { // The rest of a large body is on disk.
-			return q.spool.joined(body.encode()), nil
+			return x.withMedia(q.spool.joined(body.encode()))
 		}
-		return body.payload(), nil
+		return x.withMedia(body.payload())
 	}
 
 	// The body is not a JSON object. The most that can be rewritten is the model field of a multipart form. That is

@@ -32,6 +32,7 @@ func sent(t testing.TB, g *Gateway, c Caller, target, body string) (string, erro
 	t.Helper()
 	x := &exchange{gateway: g, caller: c, r: httptest.NewRequestWithContext(t.Context(), http.MethodPost, "/models/"+target, strings.NewReader(body))}
 	defer func() { x.req.close() }()
+	defer x.closeMedia()
 	if err := x.routeByPath(); err != nil {
 		return "", err
 	}
