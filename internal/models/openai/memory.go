@@ -21,8 +21,9 @@ const (
 // bodyMemory is what the bodies of all requests take together.
 type bodyMemory struct {
 	held, unread atomic.Int64
-	parsing      sync.Mutex // Only one spooled request at a time is loaded for parsing.
-	editing      sync.Mutex // Likewise for the stashes of responses.
+	wideReaders  atomic.Int64 // see maxWideReaders
+	parsing      sync.Mutex   // Only one spooled request at a time is loaded for parsing.
+	editing      sync.Mutex   // Likewise for the stashes of responses.
 }
 
 // reserve adds n bytes to those held, unless that would exceed maxTotalHeld.

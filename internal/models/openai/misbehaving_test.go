@@ -44,10 +44,12 @@ func relayTo(t *testing.T, g *Gateway, key, path string, resp *http.Response) re
 	defer x.admitted.release()
 	x.client = newClient(w, r, &g.memory.unread)
 	x.client.room = 1 << 30
+	wideReaders := g.memory.wideReaders.Load()
 	err := x.relay(resp)
 	x.client.close()
 	_ = resp.Body.Close()
 	unittest.Equal(t, "bytes that still count against the key", x.admitted.own.memory, 0)
+	unittest.Equal(t, "streams with large buffers", g.memory.wideReaders.Load(), wideReaders)
 	return relayed{x, w.Body.String(), err}
 }
 
@@ -103,6 +105,7 @@ func TestLongLinesAreRelayedWhole(t *testing.T) {
 		random, g := rand.New(rand.NewPCG(seed, 0)), gatewayOf(t, ofKind("vllm"))
 		held := random.Int64N(2) * maxTotalHeld
 		g.memory.held.Store(held)
+		g.memory.wideReaders.Store(random.Int64N(2) * maxWideReaders)
 		var stream string
 		for range 3 {
 			stream += longEvent(random.IntN([]int{100, 2 * freeStashBytes, 2 * maxRead, 3 * maxHeldBody / 2}[random.IntN(4)]))

@@ -3,12 +3,17 @@ package openai
 import (
 	"bytes"
 	"io"
+	"sync/atomic"
 )
 
 // Read sizes of a stream. Tokens come in small pieces, so the buffer grows only when a read fills it.
+// Each piece is also copied on its way, so only maxWideReaders streams at a time grow beyond narrowRead.
 const (
-	minRead = 2 << 10
-	maxRead = 64 << 10
+	minRead    = 2 << 10
+	narrowRead = 16 << 10
+	maxRead    = 64 << 10
+
+	maxWideReaders = 64
 )
 
 // pieceReader reads an engine's response as it arrives.
@@ -18,6 +23,23 @@ type pieceReader struct {
 	rest   []byte // of the last read
 	filled bool   // that read has filled the buffer
 	err    error  // follows rest
+
+	allWide *atomic.Int64 // counts the readers whose buffers exceed narrowRead
+}
+
+// grow doubles the buffer if it may.
+func (r *pieceReader) grow() {
+	if len(r.buffer) == narrowRead && r.allWide.Add(1) > maxWideReaders {
+		r.allWide.Add(-1)
+		return
+	}
+	r.buffer = make([]byte, 2*len(r.buffer))
+}
+
+func (r *pieceReader) close() {
+	if len(r.buffer) > narrowRead {
+		r.allWide.Add(-1)
+	}
 }
 
 // fill waits for the engine, unless something is left of the last read.
@@ -26,7 +48,7 @@ func (r *pieceReader) fill() {
 		return
 	}
 	if r.filled && len(r.buffer) < maxRead {
-		r.buffer = make([]byte, 2*len(r.buffer))
+		r.grow()
 	}
 	var n int
 	n, r.err = r.body.Read(r.buffer)

@@ -161,7 +161,8 @@ type streamFilter interface {
 func (x *exchange) relayStream(resp *http.Response, f streamFilter, shouldBuffer func() bool) error {
 	events, isEvents := f.(*eventFilter)
 	g := gatherer{conn: x.engineConn}
-	in := pieceReader{body: resp.Body, buffer: make([]byte, minRead)}
+	in := pieceReader{body: resp.Body, buffer: make([]byte, minRead), allWide: &x.gateway.memory.wideReaders}
+	defer in.close()
 	out := []byte(nil)
 	sent := false
 	p := &pacer{exchange: x, resp: resp}

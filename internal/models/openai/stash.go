@@ -122,10 +122,9 @@ func (s *stash) open() io.Reader {
 
 // drain passes the content to send in pieces, behind what is in out. It returns the last piece instead of sending it.
 func (s *stash) drain(out []byte, send func([]byte) error) (last []byte, _ error) {
-	const pieceBytes = 32 << 10
 	content := s.open()
 	for left := s.size; ; {
-		n := int(min(left, pieceBytes))
+		n := int(min(left, narrowRead))
 		out = append(out, make([]byte, n)...)
 		if _, err := io.ReadFull(content, out[len(out)-n:]); err != nil {
 			return nil, err
