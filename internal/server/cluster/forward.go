@@ -5,6 +5,7 @@ import (
 	"crypto/tls"
 	"encoding/json"
 	"fmt"
+	"io"
 	"log/slog"
 	"net"
 	"net/http"
@@ -221,6 +222,11 @@ func (m *Member) proxy(l *loop.Loop) http.Handler {
 		}
 		if apitype.AsksModel(r.URL.Path) || r.Method == http.MethodGet { // an inference request, or possibly a long poll
 			proxy.Transport = noTimeout
+		}
+		if r.ContentLength > 0 {
+			// The transport reads once more after the last byte. If the answer has begun by then, net/http has closed the body,
+			// and that read's error would cut the answer.
+			r.Body = io.NopCloser(io.LimitReader(r.Body, r.ContentLength))
 		}
 		proxy.ServeHTTP(w, r)
 	})

@@ -83,3 +83,29 @@ func TestModelRequestsWaitForALeader(t *testing.T) {
 		}
 	})
 }
+
+// closedAtEnd is the body of a request as net/http leaves it once the response has begun: all is read, and it is closed.
+type closedAtEnd struct{ *strings.Reader }
+
+func (b closedAtEnd) Read(p []byte) (int, error) {
+	if b.Len() == 0 {
+		return 0, http.ErrBodyReadAfterClose
+	}
+	return b.Reader.Read(p)
+}
+
+// A leader can answer before the follower's transport has checked that nothing follows the request's body.
+func TestFollowerSurvivesAQuickAnswer(t *testing.T) {
+	leader := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { _, _ = io.Copy(w, r.Body) }))
+	defer leader.Close()
+	m := New(Config{Log: slog.New(slog.DiscardHandler), Handler: func(*loop.Loop) http.Handler { return nil }})
+	m.serveAs(t.Context(), nil, newLagTracker(time.Now()))
+	m.leaderURL.Store(&leader.URL)
+	for _, path := range []string{"/v1/chat/completions", "/v1/tasks"} {
+		w, r := httptest.NewRecorder(), httptest.NewRequest(http.MethodPost, path, closedAtEnd{strings.NewReader("body")})
+		r.ContentLength = int64(len("body"))
+		if m.ServeHTTP(w, r); w.Body.String() != "body" {
+			t.Errorf("%s: got %d %s", path, w.Code, w.Body)
+		}
+	}
+}
