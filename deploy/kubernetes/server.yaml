@@ -77,4 +77,5 @@ spec:
   policyTypes: [Ingress]
   ingress:
   - from: [{podSelector: {matchLabels: {app: gpupool}}}]
-    ports: [{protocol: TCP, port: 60999}]
+    # Istio's ambient mode carries the traffic for 60999 on 15008.
+    ports: [{protocol: TCP, port: 60999}, {protocol: TCP, port: 15008}]

@@ -24,7 +24,8 @@ func TestKubernetesChartAdmitsOnlyTheServerToWorkers(t *testing.T) {
 		got := map[string]object{}
 		objects(t, harness.Run(cmd).OK(t), got)
 
-		rule := object{"ports": []any{object{"protocol": "TCP", "port": uint64(relay.Port)}}}
+		const ambientPort = 15008 // istio.io/latest/docs/ambient/usage/networkpolicy
+		rule := object{"ports": []any{object{"protocol": "TCP", "port": uint64(relay.Port)}, object{"protocol": "TCP", "port": uint64(ambientPort)}}}
 		if selectsServer {
 			server, _ := got["StatefulSet gpupool"]["spec"].(object)
 			rule["from"] = []any{object{"podSelector": server["selector"]}}
