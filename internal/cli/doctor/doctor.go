@@ -32,6 +32,7 @@ type Effect string
 // The effects, most severe first.
 const (
 	BlocksStart      Effect = "start"      // gpupool does not start
+	RisksJournal     Effect = "journal"    // it starts, but its journal is not safe
 	BlocksGPUs       Effect = "gpus"       // no real GPU can be used
 	BlocksMIG        Effect = "mig"        // MIG cannot be used
 	BlocksContainers Effect = "containers" // tasks cannot run in containers
@@ -221,6 +222,8 @@ func verdict(rs []Result, e *hostChecker) string {
 	switch {
 	case bad[BlocksStart]:
 		return "gpupool would not start here"
+	case bad[RisksJournal]:
+		return "gpupool would start here, but its journal is not safe in that Redis"
 	case bad[BlocksGPUs]:
 		return "gpupool would run here with fake GPUs only"
 	case len(e.gpus) > 0 && !slices.ContainsFunc(e.gpus, GPU.usable):

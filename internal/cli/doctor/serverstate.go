@@ -117,12 +117,26 @@ func (hc *hostChecker) checkJournal() Result {
 	return ok("the journal %s is intact", file)
 }
 
+// UnfitRedisError is the error of Options.Redis for a Redis that responds, but must be set up differently.
+type UnfitRedisError struct {
+	Reason    string   // with its remedy
+	Fix       []string // see Result
+	Tolerated bool     // servers start nevertheless
+}
+
+func (e UnfitRedisError) Error() string { return e.Reason }
+
 // checkRedis checks that Redis responds and is configured to keep acknowledged writes.
 func (hc *hostChecker) checkRedis() Result {
 	if hc.opts.Redis == nil {
 		return skip("Redis is not configured: the journal is a file")
 	}
 	address, risks, err := hc.opts.Redis(hc.ctx)
+	if unfit, ok := errors.AsType[UnfitRedisError](err); ok && unfit.Tolerated {
+		return fail(RisksJournal, "%s", unfit.Reason).withFix(unfit.Fix...)
+	} else if ok {
+		return fail(BlocksStart, "%s", unfit.Reason).withFix(unfit.Fix...)
+	}
 	if err != nil {
 		return fail(BlocksStart, "%s", brief(err)).withFix("gpupool journal " + address)
 	}

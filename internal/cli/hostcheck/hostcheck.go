@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/tls"
+	"errors"
 	"fmt"
 	"io"
 	"net/http"
@@ -185,12 +186,27 @@ func redisCheck(c config.Journal) func(context.Context) (string, []string, error
 		o.RefuseOpen = true
 		j, err := redis.Open(ctx, o)
 		if err != nil {
-			return address, nil, err
+			return address, nil, explainUnfit(err)
 		}
 		defer j.Close()
+		if err := redis.Check(ctx, o); redis.IsUnfit(err) { // Open lets pass what stops no server.
+			return address, nil, explainUnfit(err)
+		}
 		risks, err = j.Risks(ctx)
 		return address, risks, err
 	}
+}
+
+// explainUnfit converts a verdict on Redis for doctor, and leaves any other error as it is.
+func explainUnfit(err error) error {
+	if !redis.IsUnfit(err) {
+		return err
+	}
+	fix := []string{"redis-cli config set requirepass PASSWORD"}
+	if errors.Is(err, redis.ErrForgetful) {
+		fix = []string{"redis-cli config set appendonly yes maxmemory-policy noeviction", "redis-cli config rewrite"}
+	}
+	return doctor.UnfitRedisError{Reason: err.Error(), Fix: fix, Tolerated: errors.Is(err, redis.ErrTolerated)}
 }
 
 // readJournal checks that a whole journal can be read. It changes nothing.

@@ -131,6 +131,9 @@ func (j *Journal) tryAcquire(ctx context.Context, url string, lost chan struct{}
 	if err := j.requireClosed(ctx); err != nil { // Redis may have been down at the start.
 		return 0, err
 	}
+	if err := j.RequireDurable(ctx); err != nil {
+		return 0, err
+	}
 	sentAt := time.Now()
 	callCtx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()

@@ -33,7 +33,8 @@ type Options struct {
 	WatermarkFile        string        // stores the last acknowledged position, to detect a rollback of Redis across restarts; optional
 	AwaitLastLeader      bool          // on a new Redis primary, gives the last leader a head start to restore lost writes
 	AllowUnreachable     bool          // lets Open succeed while Redis is unreachable
-	RefuseOpen           bool          // fails Open, or else the first Campaign, if Redis answers strangers; see CheckClosed
+	RefuseOpen           bool          // fails Open, or else the first Campaign, if Redis answers strangers; see Check
+	RefuseForgetful      bool          // see RequireDurable
 	Log                  *slog.Logger
 }
 

@@ -37,6 +37,7 @@ type Journal struct {
 	keys     keys
 
 	knownClosed  atomic.Bool // see requireClosed
+	knownDurable atomic.Bool // see RequireDurable
 	knownToFsync atomic.Bool // see requireFsync
 
 	writeMu sync.Mutex // serializes appends and snapshots

@@ -29,16 +29,12 @@ func (j *Journal) Risks(ctx context.Context) ([]string, error) {
 	if err != nil {
 		return nil, j.translate("use", err)
 	}
-	config := map[string]string{}
-	for _, name := range []string{"appendonly", "appendfsync", "save", "maxmemory", "maxmemory-policy"} {
-		got, err := node.ConfigGet(callCtx, name).Result()
-		if err != nil {
-			if isTransient(err) {
-				return nil, j.translate("inspect", err)
-			}
-			return risksFromInfo(callCtx, node), nil
-		}
-		config[name] = got[name]
+	config, err := readConfig(callCtx, node)
+	switch {
+	case err != nil && isTransient(err):
+		return nil, j.translate("inspect", err)
+	case err != nil || config["appendonly"] == "": // Some hosted ones answer with nothing.
+		return risksFromInfo(callCtx, node), nil
 	}
 	replicas := -1
 	if info, err := node.Info(callCtx, "replication").Result(); err == nil {

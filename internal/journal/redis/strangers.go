@@ -18,33 +18,19 @@ import (
 // Tasks share the network with Redis. Whoever can read the journal has every tenant's secrets, and whoever can write it is
 // an admin. So a server connects as a stranger would, without a password or a certificate, and requires a refusal.
 
-// ErrOpenToStrangers is in the chain of the error for a Redis that needs no credentials.
-var ErrOpenToStrangers = errors.New("open to strangers")
-
-// CheckClosed fails with ErrOpenToStrangers if Redis answers strangers over TCP. Any other error means that this is unknown.
-// Unlike Open, it does not wait for Redis.
-func CheckClosed(ctx context.Context, o Options) error {
-	j, err := newJournal(o)
-	if err != nil {
-		return err
-	}
-	defer j.client.Close()
-	return j.translate("check", j.checkClosed(ctx))
-}
-
 // requireClosed is checkClosed until that has passed once, if the options ask for it.
 func (j *Journal) requireClosed(ctx context.Context) error {
 	if !j.opts.RefuseOpen || j.knownClosed.Load() {
 		return nil
 	}
-	err := j.checkClosed(ctx)
+	err := j.logIfTolerated(j.checkClosed(ctx))
 	j.knownClosed.Store(err == nil)
 	return err
 }
 
 var replicaLine = regexp.MustCompile(`(?m)^slave\d+:ip=([^,]+),port=(\d+)`)
 
-// checkClosed tries the primary, its replicas and the sentinels. Only the primary must be reachable.
+// checkClosed tries the primary, its replicas, the sentinels and what else the client discovers. Only the primary must be reachable.
 func (j *Journal) checkClosed(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
@@ -83,7 +69,14 @@ func (j *Journal) checkClosed(ctx context.Context) error {
 			return j.openError(replica)
 		}
 	}
-	return j.checkSentinelsClosed(ctx)
+	if j.address.MasterName != "" {
+		for _, addr := range j.address.Addrs {
+			if err := j.checkSentinelClosed(ctx, addr); err != nil {
+				return err
+			}
+		}
+	}
+	return j.checkDiscoveredClosed(ctx)
 }
 
 // addressOf returns the HOST:PORT or the socket of a node. With Sentinel, only a connection tells.
@@ -106,32 +99,33 @@ func (j *Journal) openError(addr string) error {
 		"(beside ACL users too), and put the password in the file that journal.password_file names", j.name, addr)
 }
 
-// checkSentinelsClosed refuses a sentinel that strangers can point at a Redis of their own, to which the server would then
+// checkSentinelClosed refuses a sentinel that strangers can point at a Redis of their own, to which the server would then
 // send its password.
-func (j *Journal) checkSentinelsClosed(ctx context.Context) error {
-	if j.address.MasterName == "" {
+func (j *Journal) checkSentinelClosed(ctx context.Context, addr string) error {
+	c := newStranger(addr, j.address.TLSConfig != nil)
+	defer c.Close()
+	if err := c.Do(ctx, "sentinel", "remove", rand.Text()).Err(); !redis.HasErrorPrefix(err, "No such master") { // No primary has that name.
 		return nil
 	}
-	for _, addr := range j.address.Addrs {
-		c := newStranger(addr, j.address.TLSConfig != nil)
-		err := c.Do(ctx, "sentinel", "remove", rand.Text()).Err() // No primary has that name.
-		_ = c.Close()
-		if redis.HasErrorPrefix(err, "No such master") {
-			return journal.Wrapf(ErrOpenToStrangers, journal.ErrFailed, "journal %s: the sentinel at %s answers without a password, "+
-				"so any task could send the servers to a Redis of its own. Set requirepass on every sentinel, "+
-				"and put the password in the file that journal.sentinel_password_file names", j.name, addr)
-		}
+	return journal.Wrapf(ErrOpenToStrangers, journal.ErrFailed, "journal %s: the sentinel at %s answers without a password, "+
+		"so any task could send the servers to a Redis of its own. Set requirepass on every sentinel, "+
+		"and put the password in the file that journal.sentinel_password_file names", j.name, addr)
+}
+
+// probeOptions are for a client that tries an address once.
+func probeOptions(addr string) *redis.Options {
+	return &redis.Options{
+		Addr: addr, Protocol: 2, MaxRetries: -1, DialerRetries: 1, DisableIdentity: true, ContextTimeoutEnabled: true,
+		DialTimeout: dialTimeout, ReadTimeout: callTimeout,
 	}
-	return nil
 }
 
 func newStranger(addr string, useTLS bool) *redis.Client {
-	o := redis.Options{Addr: addr, Protocol: 2, MaxRetries: -1, DialerRetries: 1, DisableIdentity: true, ContextTimeoutEnabled: true}
-	o.DialTimeout, o.ReadTimeout = dialTimeout, callTimeout
+	o := probeOptions(addr)
 	if useTLS {
 		o.TLSConfig = &tls.Config{InsecureSkipVerify: true} //nolint:gosec // A stranger would not verify, and it sends no secret.
 	}
-	return redis.NewClient(&o)
+	return redis.NewClient(o)
 }
 
 func strangersRunID(ctx context.Context, addr string) string {

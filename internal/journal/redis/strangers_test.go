@@ -19,7 +19,7 @@ func expectOpen(t *testing.T, url, address string) {
 	if openErr == nil {
 		must(t, j.Close())
 	}
-	for _, err := range []error{openErr, redis.CheckClosed(ctx, redis.Options{URL: url})} {
+	for _, err := range []error{openErr, redis.Check(ctx, redis.Options{URL: url})} {
 		isRefusal := errors.Is(err, redis.ErrOpenToStrangers) && strings.Contains(err.Error(), address+" answers without a password")
 		if address == "" && err != nil || address != "" && !isRefusal {
 			t.Errorf("%s: got %v, want a refusal of %q", url, err, address)
@@ -96,10 +96,10 @@ func TestStrangersWithSentinel(t *testing.T) {
 	}
 	address := sentinel(t, nodes[0].Port)
 	o := redis.Options{URL: "redis+sentinel://" + redistest.UserInfo + address + "/primary", SentinelPasswordFile: redistest.PasswordFile(t)}
-	must(t, redis.CheckClosed(ctx, o))
+	must(t, redis.Check(ctx, o))
 	expectRefusal := func(address string) {
 		t.Helper()
-		if err := redis.CheckClosed(ctx, o); !errors.Is(err, redis.ErrOpenToStrangers) || !strings.Contains(err.Error(), address+" answers") {
+		if err := redis.Check(ctx, o); !errors.Is(err, redis.ErrOpenToStrangers) || !strings.Contains(err.Error(), address+" answers") {
 			t.Errorf("got %v, want a refusal of %s", err, address)
 		}
 	}
@@ -117,7 +117,7 @@ func TestStrangersOnARedisThatStartsLater(t *testing.T) {
 	s := redistest.Start(t, "requirepass", "")
 	s.Stop(syscall.SIGKILL)
 	o := redis.Options{URL: redis.Redact(s.URL()), RefuseOpen: true, AllowUnreachable: true}
-	if err := redis.CheckClosed(ctx, o); err == nil || errors.Is(err, redis.ErrOpenToStrangers) {
+	if err := redis.Check(ctx, o); err == nil || errors.Is(err, redis.ErrOpenToStrangers) {
 		t.Errorf("while it is down: %v", err)
 	}
 	j := open(t, o)

@@ -71,6 +71,9 @@ func OpenJournal(ctx context.Context, cfg config.Config, log *slog.Logger) (jour
 	if err != nil {
 		return nil, err
 	}
+	if err := j.RequireDurable(ctx); redis.IsUnfit(err) { // If Redis is down, the first election checks it.
+		return nil, errors.Join(err, j.Close())
+	}
 	if Exists(file) {
 		if err := migrate(ctx, cfg, j, log); err != nil {
 			return nil, errors.Join(fmt.Errorf("cannot move %s to the shared journal, and left it as it is: %w", file, err), j.Close())
@@ -86,17 +89,17 @@ func OpenJournal(ctx context.Context, cfg config.Config, log *slog.Logger) (jour
 	return j, nil
 }
 
-// CheckRedis fails if a server would refuse the configured Redis for answering strangers. If that cannot be found out now,
+// CheckRedis fails if the configured Redis answers strangers or can forget the journal. If that cannot be found out now,
 // it only warns: the server checks again before it writes, and an outage must not block an upgrade.
 func CheckRedis(ctx context.Context, c config.Journal, warnings io.Writer) error {
 	if !c.Shared() {
 		return nil
 	}
-	err := redis.CheckClosed(ctx, RedisOptions(c))
-	if err == nil || errors.Is(err, redis.ErrOpenToStrangers) {
+	err := redis.Check(ctx, RedisOptions(c))
+	if err == nil || redis.IsUnfit(err) {
 		return err
 	}
-	fmt.Fprintf(warnings, "gpupool: warning: the server will check that Redis requires a password, because this command could not: %s\n", err)
+	fmt.Fprintf(warnings, "gpupool: warning: the server will check that Redis requires a password and keeps its data, because this command could not: %s\n", err)
 	return nil
 }
 
@@ -108,6 +111,7 @@ func RedisOptions(c config.Journal) redis.Options {
 		SentinelPasswordFile: c.SentinelPasswordFile,
 		MinReplicas:          c.MinReplicas,
 		Fsync:                c.WaitFor == "disk",
+		RefuseForgetful:      !c.AcceptLoss,
 		Lease:                time.Duration(c.Lease),
 	}
 }
