@@ -144,15 +144,17 @@ func (c *client) begin(status int, header http.Header) {
 
 // send relays a piece of a response. pos is the position at the end of the piece.
 func (c *client) send(resp *http.Response, piece []byte, pos position) error {
-	limit := maxUnreadEvents
+	limit, totalLimit := maxUnreadEvents, int64(maxTotalUnread)
 	if pos == notSSE {
 		limit = maxUnreadOther
+	} else if pos == withinLine {
+		totalLimit = maxUnreadForLongLines
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	// Apply backpressure while this client is too far behind. While all clients together exceed maxTotalUnread,
+	// Apply backpressure while this client is too far behind. While all clients together exceed their limit,
 	// wait until this client's buffer is empty.
-	for (len(c.unread) > limit || (len(c.unread) > 0 && c.allUnread.Load() > maxTotalUnread)) && c.err == nil {
+	for (len(c.unread) > limit || (len(c.unread) > 0 && c.allUnread.Load() > totalLimit)) && c.err == nil {
 		c.progress.Wait()
 	}
 	c.pos, c.relayed = pos, true

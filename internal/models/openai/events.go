@@ -110,11 +110,11 @@ func (f *eventFilter) holdLong(out, piece []byte) []byte {
 
 // releaseLong is filterLine for the long line, which is complete.
 func (f *eventFilter) releaseLong(out []byte) []byte {
-	f.editLong(func(line []byte) []byte { return f.filterLine(nil, line) })
+	f.editLong(f.filterLine)
 	return f.drainLong(out)
 }
 
-func (f *eventFilter) editLong(change func([]byte) []byte) {
+func (f *eventFilter) editLong(change func(out, line []byte) []byte) {
 	f.err = cmp.Or(f.err, f.exchange.uploadError(f.long.edit(change)))
 	f.decoder = eventDecoder{} // It has the line's text.
 }
@@ -182,20 +182,20 @@ func (f *eventFilter) filterLine(out, line []byte) []byte {
 func (f *eventFilter) finish(out []byte) (_ []byte, complete bool) {
 	isCut := f.passesData && (f.closeDelimited || f.awaitsEvent)
 	isComplete := func() bool { return !isCut && !f.awaitsEvent && (f.ended || !f.expectsEnd) }
-	filterLast := func(line []byte) []byte {
+	filterLast := func(before, line []byte) []byte {
 		if isCut = f.isCut(line); isCut {
-			return nil
+			return before
 		}
-		if last := f.filterLine(nil, line); isComplete() {
-			return last
+		if withLast := f.filterLine(before, line); isComplete() {
+			return withLast
 		}
-		return nil
+		return before
 	}
 	if f.long != nil {
 		f.editLong(filterLast)
 		out = f.drainLong(out)
 	} else if f.partial != nil {
-		out = append(out, filterLast(f.partial)...)
+		out = filterLast(out, f.partial)
 	}
 	return out, isComplete()
 }

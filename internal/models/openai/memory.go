@@ -14,22 +14,27 @@ const (
 	maxTotalHeld   = 64 << 20 // requests and whole responses in memory
 	maxTotalUnread = 64 << 20 // responses that their clients have not read yet
 
+	// Long lines get less, so that they leave the rest to other keys' ordinary requests.
+	maxTotalStashed       = 8 << 20 // see stash
+	maxUnreadForLongLines = maxTotalUnread / 4
+
 	maxHeldBody   = 1 << 20 // A larger request is always spooled.
 	maxHeldFields = 256     // So is one with more JSON fields: a parsed field takes more memory than its text.
 )
 
 // bodyMemory is what the bodies of all requests take together.
 type bodyMemory struct {
-	held, unread atomic.Int64
-	wideReaders  atomic.Int64 // see maxWideReaders
-	parsing      sync.Mutex   // Only one spooled request at a time is loaded for parsing.
-	editing      sync.Mutex   // Likewise for the stashes of responses.
+	held, unread, stashed atomic.Int64
+	wideReaders           atomic.Int64 // see maxWideReaders
+	parsing               sync.Mutex   // Only one spooled request at a time is loaded for parsing.
+	editing               sync.Mutex   // Likewise for the stashes of responses.
+	editBuffers           sync.Pool    // of *editBuffers
 }
 
-// reserve adds n bytes to those held, unless that would exceed maxTotalHeld.
-func (m *bodyMemory) reserve(n int64) bool {
-	if m.held.Add(n) > maxTotalHeld {
-		m.held.Add(-n)
+// addWithin adds n to a counter, unless that would exceed a limit.
+func addWithin(counter *atomic.Int64, n, limit int64) bool {
+	if counter.Add(n) > limit {
+		counter.Add(-n)
 		return false
 	}
 	return true
@@ -38,7 +43,7 @@ func (m *bodyMemory) reserve(n int64) bool {
 // reserveMemory reserves memory for a body of n bytes and its rewritten copy, until the request ends. It reports false
 // if that would exceed maxTotalHeld.
 func (x *exchange) reserveMemory(n int64) bool {
-	if !x.gateway.memory.reserve(2 * n) {
+	if !addWithin(&x.gateway.memory.held, 2*n, maxTotalHeld) {
 		return false
 	}
 	x.reservedBytes += 2 * n

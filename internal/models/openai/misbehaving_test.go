@@ -103,8 +103,8 @@ func longEvent(size int) string {
 func TestLongLinesAreRelayedWhole(t *testing.T) {
 	for seed := range uint64(40) {
 		random, g := rand.New(rand.NewPCG(seed, 0)), gatewayOf(t, ofKind("vllm"))
-		held := random.Int64N(2) * maxTotalHeld
-		g.memory.held.Store(held)
+		held := random.Int64N(2) * maxTotalStashed
+		g.memory.stashed.Store(held)
 		g.memory.wideReaders.Store(random.Int64N(2) * maxWideReaders)
 		var stream string
 		for range 3 {
@@ -117,7 +117,7 @@ func TestLongLinesAreRelayedWhole(t *testing.T) {
 			pieces, rest = append(pieces, strings.NewReader(rest[:n])), rest[n:]
 		}
 		got := relayTo(t, g, "", "/v1/completions", engineResponse(http.StatusOK, "text/event-stream", io.MultiReader(pieces...)))
-		if got.err != nil || got.body != strings.ReplaceAll(stream, `"own"`, `"m"`) || got.usage.OutputTokens != 7 || g.memory.held.Load() != held {
+		if got.err != nil || got.body != strings.ReplaceAll(stream, `"own"`, `"m"`) || got.usage.OutputTokens != 7 || g.memory.stashed.Load() != held {
 			t.Errorf("seed %d: got %d of %d bytes and %d tokens, %v", seed, len(got.body), len(stream), got.usage.OutputTokens, got.err)
 		}
 	}

@@ -29,11 +29,9 @@ type pieceReader struct {
 
 // grow doubles the buffer if it may.
 func (r *pieceReader) grow() {
-	if len(r.buffer) == narrowRead && r.allWide.Add(1) > maxWideReaders {
-		r.allWide.Add(-1)
-		return
+	if len(r.buffer) != narrowRead || addWithin(r.allWide, 1, maxWideReaders) {
+		r.buffer = make([]byte, 2*len(r.buffer))
 	}
-	r.buffer = make([]byte, 2*len(r.buffer))
 }
 
 func (r *pieceReader) close() {

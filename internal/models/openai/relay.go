@@ -121,14 +121,19 @@ func (x *exchange) relayAsEvent(resp *http.Response) error {
 		return errors.Join(errEngineLost, err)
 	}
 	x.release()
-	isEvent := false
-	if whole != nil {
-		err = whole.edit(func(body []byte) []byte {
-			line := bytes.NewBufferString("data: ")
-			isEvent = json.Compact(line, x.observeDocument(body)) == nil && x.client.dialect == openAI
-			return append(line.Bytes(), "\n\ndata: [DONE]\n\n"...)
-		})
+	if whole == nil {
+		return &Error{
+			Status: http.StatusBadGateway,
+			Message: fmt.Sprintf("expected an event stream from the engine of model %s, got a document that exceeds %d MiB "+
+				"or this key's bytes in flight", x.model.Name, maxBuffered>>20),
+		}
 	}
+	isEvent := false
+	err = whole.edit(func(out, body []byte) []byte {
+		line := bytes.NewBuffer(append(out, "data: "...))
+		isEvent = json.Compact(line, x.observeDocument(body)) == nil && x.client.dialect == openAI
+		return append(line.Bytes(), "\n\ndata: [DONE]\n\n"...)
+	})
 	if err != nil || !isEvent {
 		return &Error{
 			Status: http.StatusBadGateway,

@@ -139,9 +139,9 @@ func (x *exchange) collided(resp *http.Response) bool {
 	}
 	var u Usage
 	isDocument := false
-	err = whole.edit(func(body []byte) []byte {
+	err = whole.edit(func(out, body []byte) []byte {
 		isDocument = u.countDocument(body)
-		return body
+		return append(out, body...)
 	})
 	return err != nil || !isDocument || u.OutputTokens >= x.limit()
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"io"
 	"net/http"
+	"slices"
 )
 
 // freeStashBytes is how much of a response each request may hold back without any accounting.
@@ -19,7 +20,7 @@ type stash struct {
 	memory   []byte
 	file     *spoolFile // replaces memory
 
-	reserved int64 // of maxTotalHeld
+	reserved int64 // of maxTotalStashed
 	counted  int   // against the key
 }
 
@@ -39,7 +40,7 @@ func (s *stash) Write(p []byte) (int, error) {
 			return 0, err
 		}
 	}
-	if s.file == nil && (size <= freeStashBytes || size <= maxHeldBody && s.reserve(2*size)) {
+	if s.file == nil && (size <= freeStashBytes || size <= maxHeldBody && s.reserve(size)) {
 		s.memory, s.size = append(s.memory, p...), size
 		return len(p), nil
 	}
@@ -55,7 +56,7 @@ func (s *stash) Write(p []byte) (int, error) {
 
 // reserve raises the reservation to n bytes, if there is room.
 func (s *stash) reserve(n int64) bool {
-	if !s.exchange.gateway.memory.reserve(n - s.reserved) {
+	if !addWithin(&s.exchange.gateway.memory.stashed, n-s.reserved, maxTotalStashed) {
 		return false
 	}
 	s.reserved = n
@@ -64,7 +65,7 @@ func (s *stash) reserve(n int64) bool {
 
 func (s *stash) freeMemory() {
 	if s.reserved > 0 {
-		s.exchange.gateway.memory.held.Add(-s.reserved)
+		s.exchange.gateway.memory.stashed.Add(-s.reserved)
 	}
 	s.memory, s.reserved = nil, 0
 }
@@ -86,12 +87,15 @@ func (s *stash) moveToDisk() error {
 	return nil
 }
 
-// edit replaces the content by what change returns for it. Nothing may be written afterwards.
+// editBuffers are reused, or each long line would leave twice its size as garbage.
+type editBuffers struct{ content, changed []byte }
+
+// edit replaces the content by what change appends to out. change must keep neither, and nothing may be written afterwards.
 //
 // Only one stash at a time is loaded from disk. Each key queues with one, so it delays another key by no more than that.
-func (s *stash) edit(change func([]byte) []byte) error {
+func (s *stash) edit(change func(out, content []byte) []byte) error {
 	if s.file == nil {
-		s.memory = change(s.memory)
+		s.memory = change(nil, s.memory)
 		s.size = int64(len(s.memory))
 		return nil
 	}
@@ -100,16 +104,21 @@ func (s *stash) edit(change func([]byte) []byte) error {
 	defer keysTurn.Unlock()
 	turn.Lock()
 	defer turn.Unlock()
-	content := make([]byte, s.size)
-	if _, err := s.file.file.ReadAt(content, 0); err != nil {
+	pool := &s.exchange.gateway.memory.editBuffers
+	b, ok := pool.Get().(*editBuffers)
+	if !ok {
+		b = &editBuffers{}
+	}
+	defer pool.Put(b)
+	b.content = slices.Grow(b.content[:0], int(s.size))[:s.size]
+	if _, err := s.file.file.ReadAt(b.content, 0); err != nil {
 		return err
 	}
-	changed := change(content)
-	if bytes.Equal(changed, content) {
+	if b.changed = change(b.changed[:0], b.content); bytes.Equal(b.changed, b.content) {
 		return nil
 	}
-	s.size = int64(len(changed))
-	_, err := s.file.file.WriteAt(changed, 0)
+	s.size = int64(len(b.changed))
+	_, err := s.file.file.WriteAt(b.changed, 0)
 	return err
 }
 
