@@ -52,7 +52,7 @@ func (s *Serving) Check(ctx context.Context, spec apitype.ModelSpec, caller *wor
 	if err := s.resolver.check(ctx, all, affectedBy(all, def), spec.Name); err != nil {
 		return err
 	}
-	return cmp.Or(s.resolver.checkTemplate(all, def), s.resolver.checkSelectors(all, def), s.preparer.checkHubFit(ctx, def))
+	return cmp.Or(s.resolver.checkRequiredFlags(all, catalog.Find(all, spec.Name), def), s.resolver.checkSelectors(all, def), s.preparer.checkHubFit(ctx, def))
 }
 
 // Update changes some fields of a model, starting from its last revision that has not failed. Its Unix user stays unless
@@ -78,7 +78,8 @@ func (s *Serving) Update(ctx context.Context, name string, u apitype.ModelUpdate
 		} else if changesProgram {
 			err = s.checkActsAs(def.User, caller)
 		}
-		if err != nil || !changesProgram && !names("user", "gpus", "pool") {
+		becomesEmbedder := def.Kind == apitype.KindEmbedding && base.Kind != def.Kind // It may lack a pooling type.
+		if err != nil || !changesProgram && !becomesEmbedder && !names("user", "gpus", "pool") {
 			def, _ = catalog.Revise(now(), old, def, catalog.CauseSet)
 			return def, err
 		}
@@ -187,7 +188,7 @@ func (s *Serving) admit(ctx context.Context, old *catalog.Model, def catalog.Mod
 		return def, err
 	}
 	if cause == catalog.CauseAdd || cause == catalog.CauseSet {
-		if err := cmp.Or(s.resolver.checkTemplate(all, def), s.preparer.checkHubFit(ctx, def)); err != nil {
+		if err := cmp.Or(s.resolver.checkRequiredFlags(all, old, def), s.preparer.checkHubFit(ctx, def)); err != nil {
 			return def, err
 		}
 	}

@@ -215,15 +215,16 @@ func (rl *reloader) checkEntries(ctx context.Context, specs []apitype.ModelSpec)
 		if isNew || hadProblem || len(old.Diff(e.ModelSpec)) > 0 {
 			e.invalid = cmp.Or(e.invalid, rl.resolver.checkDefinition(p, e.Name, false /* withAdapters */))
 		}
-		mayLackTemplate := (old == nil || !slices.Equal(old.Command, e.Command)) && p.lacksTemplate(e.Name) // Its files decide.
+		mayLackTemplate := (old == nil || !slices.Equal(old.Command, e.Command)) && p.lacksTemplate(e.Name)
+		mayLackFlag := mayLackTemplate || !keepsPooling(old, e.Model) && p.mayLackPooling(e.Name) // Its files decide.
 		// A server that starts does not wait for the files of any other new model, which has nothing to lose.
-		if e.invalid == nil && (hadProblem || mayLackTemplate || isNew && (rl.isLeader || old != nil)) {
+		if e.invalid == nil && (hadProblem || mayLackFlag || isNew && (rl.isLeader || old != nil)) {
 			slots <- struct{}{}
 			checks.Go(func() {
 				defer func() { <-slots }()
 				e.unstartable = rl.resolver.check(ctx, next, affectedBy(next, e.Model), e.Name)
-				if mayLackTemplate {
-					e.invalid = rl.resolver.checkTemplate(next, e.Model)
+				if mayLackFlag {
+					e.invalid = rl.resolver.checkRequiredFlags(next, old, e.Model)
 				}
 				e.recovered = hadProblem && cmp.Or(e.invalid, e.unstartable) == nil
 			})

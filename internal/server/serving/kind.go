@@ -17,18 +17,6 @@ func (rm *resolvedModel) applyKind() {
 	}
 }
 
-// poolingWarnings says if the model lacks a pooling type, or if gpupool chose one, since a wrong choice gives no error.
-func (rm *resolvedModel) poolingWarnings() []string {
-	if rm.kind.LacksPooling(rm.Command, rm.Env, rm.files.Info) {
-		return []string{engine.PoolingAdvice}
-	}
-	if !slices.Contains(rm.Env, engine.LastTokenPooling) || slices.Contains(rm.stored.Env, engine.LastTokenPooling) {
-		return nil
-	}
-	return []string{"its GGUF names no pooling type, so its embeddings are those of the last token. " +
-		"If its model card says otherwise, add the flag --pooling mean or --pooling cls to its command"}
-}
-
 // templateWarnings is for a reranker that an earlier release has stored. It keeps serving.
 func (rm *resolvedModel) templateWarnings() []string {
 	if rm.kind.LacksScoreTemplate(rm.Command, rm.Env, rm.files.Info) {
@@ -37,11 +25,15 @@ func (rm *resolvedModel) templateWarnings() []string {
 	return nil
 }
 
-// checkTemplate refuses such a reranker when it is defined or changed. A source that is still to be downloaded is checked
-// after that.
-func (rs *resolver) checkTemplate(all []catalog.Model, def catalog.Model) error {
-	if rs.propose(nil, affectedBy(all, def)).lacksTemplate(def.Name) {
+// checkRequiredFlags refuses such a reranker when it is defined or changed, and a new embedder without a pooling type. old
+// may be nil. A source that is still to be downloaded is checked after that.
+func (rs *resolver) checkRequiredFlags(all []catalog.Model, old *catalog.Model, def catalog.Model) error {
+	p := rs.propose(nil, affectedBy(all, def))
+	if p.lacksTemplate(def.Name) {
 		return invalidModel(def.Name, engine.ErrNoScoreTemplate)
+	}
+	if m := p.models[def.Name]; m != nil && m.lacksPooling(m.files.Info) && !keepsPooling(old, def) {
+		return invalidModel(def.Name, errNoPooling)
 	}
 	return nil
 }
@@ -52,7 +44,7 @@ func (p proposal) lacksTemplate(name string) bool {
 	return m != nil && m.Base == "" && m.templateWarnings() != nil
 }
 
-// checkDownloadedTemplate is checkTemplate for the first preparation of a definition.
+// checkDownloadedTemplate is checkRequiredFlags for the first preparation of a definition.
 func checkDownloadedTemplate(def *catalog.Model, p *catalog.Prepared) error {
 	kind, _ := engine.Find(p.Spec.Engine) // The preparation has chosen it.
 	if def.LacksCommand() && kind.LacksScoreTemplate(p.Spec.Command, p.Spec.Env, p.Files) {

@@ -221,7 +221,7 @@ func (pr *preparer) runPreparation(ctx context.Context, def catalog.Model, p *pr
 	end()
 	release()
 	if err == nil {
-		err = cmp.Or(checkDownloadedTemplate(&def, result), pr.checkPreparedFit(def, result))
+		err = cmp.Or(checkDownloadedTemplate(&def, result), checkDownloadedPooling(&def, result), pr.checkPreparedFit(def, result))
 	}
 	if ctx.Err() != nil {
 		return

@@ -122,9 +122,11 @@ func TestKindEmbeddingPutsLlamaCPPIntoThatMode(t *testing.T) {
 		{"chat", "", ""},
 		{"", "", ""},
 	} {
-		s := servingWith(t, apitype.ModelSpec{Name: "m", Kind: c.kind, Command: append([]string{program, "-m", gguf}, strings.Fields(c.flags)...)})
+		s, spec := servingWith(t), apitype.ModelSpec{Name: "m", Kind: c.kind, Command: append([]string{program, "-m", gguf}, strings.Fields(c.flags)...)}
+		must(t, s.store.save(t.Context(), newStored(spec, nil, nil))) // as 0.14.0 did, which required no pooling type
+		must(t, s.Restart(t.Context(), "m"))
 		unittest.Equal(t, c.kind+" "+c.flags, strings.Join(s.described("m").Env, " "), c.want)
-		warns := strings.Contains(strings.Join(s.Fit("m").Warnings, " "), "--pooling")
+		warns := strings.Contains(strings.Join(s.Fit("m").Warnings, " "), "last token")
 		unittest.Equal(t, "it warns of the guess", warns, strings.Contains(c.want, "POOLING"))
 	}
 }

@@ -206,7 +206,7 @@ func TestLlamaCPPKeepsEmbeddingsApart(t *testing.T) {
 	}
 	newInput := func() string { return secretPrompt() + secretPrompt() + secretPrompt() }
 
-	add("last", "-b 32 -ub 32 -np 2")
+	add("last", "--pooling last -b 32 -ub 32 -np 2")
 	input := newInput()
 	embed(ann, "last", input)
 	unittest.Equal(t, "decodes of Ann's repetition, while she is alone", cost(ann, input), 1)
