@@ -232,8 +232,8 @@ func (x *exchange) admitToModel() (event.RequestArrived, error) {
 // recordRejection records a fault of the server as a failed request of the model, and any other error as a refusal.
 func (x *exchange) recordRejection(err error) {
 	e := asError(err)
-	isCallersLimit := e.Status == http.StatusTooManyRequests // Its media have exceeded its bytes in flight.
-	if x.model == nil || !e.isServerFault() || isCallersLimit {
+	hasTooManyMedia := x.mediaEdits != nil && e.Status == http.StatusTooManyRequests // That is a refusal for an upload too.
+	if x.model == nil || !e.isServerFault() || hasTooManyMedia {
 		x.noteRefusal(err)
 		return
 	}
