@@ -145,10 +145,12 @@ func (c *client) begin(status int, header http.Header) {
 // send relays a piece of a response. pos is the position at the end of the piece.
 func (c *client) send(resp *http.Response, piece []byte, pos position) error {
 	limit, totalLimit := maxUnreadEvents, int64(maxTotalUnread)
-	if pos == notSSE {
+	switch pos {
+	case notSSE:
 		limit = maxUnreadOther
-	} else if pos == withinLine {
+	case withinLine:
 		totalLimit = maxUnreadForLongLines
+	case betweenEvents, beforeData, afterData:
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -82,7 +82,8 @@ func (f *eventFilter) holdPartial(out, piece []byte) []byte {
 	case f.long != nil:
 		return f.holdLong(out, piece)
 	}
-	line := append(f.partial, piece...)
+	line := f.partial
+	line = append(line, piece...)
 	f.partial = nil
 	start := string(line[:min(len(line), len("data:"))])
 	isField := strings.HasPrefix("data:", start) || strings.HasPrefix("event", start) || start == "\r" //nolint:gocritic // start may be only a prefix of the field name.

@@ -78,7 +78,8 @@ func (f *mediaFile) findReferences(body io.Reader) (found []mediaReference, _ er
 	in, size := bufio.NewReaderSize(body, 32<<10), f.referenceLength()
 	for at := int64(0); ; {
 		window, err := in.Peek(in.Size())
-		if err != nil && !errors.Is(err, io.EOF) {
+		isLast := errors.Is(err, io.EOF)
+		if err != nil && !isLast {
 			return nil, err
 		}
 		passed := len(window) - size // What follows may begin a reference.
@@ -88,7 +89,7 @@ func (f *mediaFile) findReferences(body io.Reader) (found []mediaReference, _ er
 				return nil, err
 			}
 			found, passed = append(found, r), i+size
-		} else if err != nil {
+		} else if isLast {
 			return found, nil
 		}
 		_, _ = in.Discard(passed) // It is in the buffer.

@@ -29,12 +29,12 @@ type relayed struct {
 }
 
 // engineResponse ends with its connection.
-func engineResponse(status int, contentType string, body io.Reader) *http.Response {
-	return &http.Response{StatusCode: status, Header: http.Header{"Content-Type": {contentType}}, ContentLength: -1, Body: io.NopCloser(body)}
+func engineResponse(status int, contentType string, body io.Reader) http.Response {
+	return http.Response{StatusCode: status, Header: http.Header{"Content-Type": {contentType}}, ContentLength: -1, Body: io.NopCloser(body)}
 }
 
 // relayTo relays a response to a request with a key. The engine's name for the model is "own".
-func relayTo(t *testing.T, g *Gateway, key, path string, resp *http.Response) relayed {
+func relayTo(t *testing.T, g *Gateway, key, path string, resp http.Response) relayed {
 	t.Helper()
 	g.Log = slog.New(slog.DiscardHandler)
 	w, r := httptest.NewRecorder(), httptest.NewRequestWithContext(t.Context(), http.MethodPost, path, nil)
@@ -45,7 +45,7 @@ func relayTo(t *testing.T, g *Gateway, key, path string, resp *http.Response) re
 	x.client = newClient(w, r, &g.memory.unread)
 	x.client.room = 1 << 30
 	wideReaders := g.memory.wideReaders.Load()
-	err := x.relay(resp)
+	err := x.relay(&resp)
 	x.client.close()
 	_ = resp.Body.Close()
 	unittest.Equal(t, "bytes that still count against the key", x.admitted.own.memory, 0)
@@ -161,7 +161,8 @@ func TestLongDocumentAfterKeepAlives(t *testing.T) {
 	x.admitted, _ = g.Limits.admit(Caller{}, time.Now())
 	text := strings.Repeat("x", 2*maxHeldBody)
 	resp := engineResponse(http.StatusOK, "application/json", strings.NewReader("{\n\"a\": \""+text+`"}`))
-	unittest.Contains(t, "error", errors.Join(x.relayDocument(resp, true), resp.Body.Close()), "")
+	err := x.relayDocument(&resp, true)
+	unittest.Contains(t, "error", errors.Join(err, resp.Body.Close()), "")
 	x.client.close()
 	unittest.Equal(t, "the event", w.Body.String() == `data: {"a":"`+text+"\"}\n\ndata: [DONE]\n\n", true)
 }
@@ -197,11 +198,12 @@ func TestAnswerThatEndsTooEarly(t *testing.T) {
 	} {
 		got := relayTo(t, g, "", c[0], engineResponse(http.StatusOK, c[1], iotest.OneByteReader(bytes.NewBufferString(c[2]))))
 		outcome := failed
-		if got.err == nil && got.body == c[2] {
+		switch {
+		case got.err == nil && got.body == c[2]:
 			outcome = whole
-		} else if errors.Is(got.err, errEngineLost) && got.body == "" {
+		case errors.Is(got.err, errEngineLost) && got.body == "":
 			outcome = replayed
-		} else if got.err == nil {
+		case got.err == nil:
 			outcome = "changed"
 		}
 		unittest.Equal(t, fmt.Sprintf("%.40q", c), outcome, c[3])
