@@ -9,6 +9,7 @@ import (
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/engine"
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/server/access"
 	"github.com/gpupool/gpupool/internal/server/config"
 	"github.com/gpupool/gpupool/internal/server/loop"
 	"github.com/gpupool/gpupool/internal/site"
@@ -42,7 +43,7 @@ func (q siteQueue) Submit(ctx context.Context, specs []work.Spec) []site.Submitt
 		name := q.TenantOf(s.Tenant)
 		tenantOf[s.Tenant] = name
 		if !q.Auth().HasTenant(name) {
-			evs = append(evs, engine.SetTenant{Tenant: work.Tenant{Name: name}})
+			evs = append(evs, engine.SetTenant{Tenant: work.Tenant{Name: name, Owner: access.LocalUsers(q.cfg).Namesake(name)}})
 		}
 	}
 	tenantEventCount := len(evs)

@@ -77,6 +77,7 @@ func (s *taskAPI) listTasks(ctx context.Context, in *struct {
 	PreferHeader
 	query.TaskFilter
 }) (*response[apitype.Page[apitype.Task]], error) {
+	in.IsMine = s.submittedBy(callerFrom(ctx), in.Tenant)
 	in.Everyone = in.Everyone && s.queueScope(ctx).WholeQueue // Everyone adds other tenants' tasks, redacted.
 	tasks := s.Loop.Tasks(s.queueScope(ctx), in.TaskFilter, in.first(), in.Limit)
 	nameWorker, namePartition := s.workerNamer(), s.partitionNamer()

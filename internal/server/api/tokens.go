@@ -152,6 +152,9 @@ func (s *tokenAPI) issueToken(ctx context.Context, spec apitype.TokenSpec) (issu
 	if err := checkTokenTenant(t); err != nil {
 		return issued, err
 	}
+	if err := s.Owners.BeforeUse(ctx, s.Loop, t.Tenant); err != nil {
+		return issued, err
+	}
 	if err := s.prune(ctx, work.TimeOf(now)); err != nil {
 		return issued, err
 	}

@@ -206,6 +206,9 @@ func describeCluster(f engine.Fact) string {
 	case engine.DefaultsSet:
 		return "the default quotas for new tenants are configured"
 	case engine.TenantSet:
+		if f.Tenant.FillsDisk {
+			return "tenant " + f.Tenant.Name + " is held, because its logs fill the server's disk"
+		}
 		return "tenant " + f.Tenant.Name + " is configured"
 	case engine.TenantRemoved:
 		return "tenant " + f.Name + " is removed"
