@@ -9,9 +9,6 @@ const (
 	HeaderIncomplete = "Gpupool-Incomplete"
 	// HeaderModel names the target that answers a request to a selector. A stream lacks it if keep-alives came first.
 	HeaderModel = "Gpupool-Model"
-	// HeaderClockOffset is set by /healthz after the system clock was stepped. It is a duration such as -8h0m0s, by which
-	// the scheduler's clock is ahead.
-	HeaderClockOffset = "Gpupool-Clock-Offset"
 	// HeaderCertificateExpires is set by /healthz if the server has a TLS certificate. It is a time in RFC 3339.
 	HeaderCertificateExpires = "Gpupool-Certificate-Expires"
 	// HeaderCredentialsRefused is set by /healthz while the Kubernetes API server refuses the server's credentials.

@@ -19,18 +19,14 @@ type Server struct {
 	Unmatched []string // the rules that name a kind, tenant or group which this machine lacks
 
 	CertificateExpires time.Time
-	ClockOffset        time.Duration // how far the running scheduler's clock is ahead of the system clock
-	CredentialsRefused bool          // by the Kubernetes API server
-	FloorProblem       string        // why jobs can take GPUs that the models need
+	CredentialsRefused bool   // by the Kubernetes API server
+	FloorProblem       string // why jobs can take GPUs that the models need
 }
 
 // AddServer adds the configuration checks. They can only warn, so the verdict does not change.
 func (r *Report) AddServer(s Server) {
 	if !s.CertificateExpires.IsZero() {
 		r.add("gpupool", "certificate", checkCertificate(s.CertificateExpires))
-	}
-	if s.ClockOffset != 0 {
-		r.add("gpupool", "server-clock", clockStepWarning(s.ClockOffset))
 	}
 	if s.FloorProblem != "" {
 		r.add("gpupool", "floor", warn("%s", format.Printable(s.FloorProblem)))
@@ -65,12 +61,4 @@ func checkCertificate(expires time.Time) Result {
 		return warn("the TLS certificate expires in %s: %s", format.Duration(left), advice)
 	}
 	return ok("the TLS certificate is valid until %s", expires.Format(time.DateOnly))
-}
-
-func clockStepWarning(offset time.Duration) Result {
-	const text = "the system clock was stepped, and the scheduler's clock is %s %s it: recorded times are off for ten times that long"
-	if offset < 0 {
-		return warn(text+", or until a restart", format.Duration(-offset), "behind").withFix("timedatectl status")
-	}
-	return warn(text, format.Duration(offset), "ahead of").withFix("timedatectl status")
 }

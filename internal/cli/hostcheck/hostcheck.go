@@ -158,7 +158,6 @@ func checkHealth(ctx context.Context, httpClient *http.Client, target string, se
 		return err
 	}
 	defer resp.Body.Close()
-	server.ClockOffset, _ = time.ParseDuration(resp.Header.Get(apitype.HeaderClockOffset)) // It is usually absent.
 	server.CredentialsRefused = resp.Header.Get(apitype.HeaderCredentialsRefused) != ""
 	if at, err := time.Parse(time.RFC3339, resp.Header.Get(apitype.HeaderCertificateExpires)); err == nil {
 		server.CertificateExpires = at
