@@ -192,7 +192,7 @@ type quotaFlags struct {
 
 func (a *app) newQuotaFlags(c *cobra.Command) *quotaFlags {
 	q, f := &quotaFlags{cmd: c, warnings: a.Err, none: map[string]bool{}}, c.Flags()
-	f.Float64Var(&q.spec.LimitGPUs, "limit", 0, "quota limit: most GPUs held at once, or none")
+	f.Float64Var(&q.spec.LimitGPUs, "limit", 0, "quota limit: most GPUs held at once, such as 4 or 1/7, or none")
 	f.Float64Var(&q.spec.Guarantee, "guarantee", 0, "guaranteed quota in GPUs: lent while unused, reclaimed by preemption")
 	f.StringToStringVar(&q.models, "limit-model", nil,
 		"quota limit on a GPU model or family, such as H100=2; T4=0 forbids it, *=0 all GPUs, H100=none lifts it")
@@ -269,7 +269,7 @@ func (q *quotaFlags) applyLimits(limits *apitype.Resources) (err error) {
 		if strings.EqualFold(text, "none") {
 			continue
 		}
-		n, err := strconv.ParseFloat(text, 64)
+		n, err := strconv.ParseFloat(decimalOf(text), 64)
 		if err != nil || !(n >= 0 && n <= 1e6) { // The negated form also rejects NaN.
 			return cmdenv.Usagef("--limit-model %s=%s: expected a number of GPUs or none, as in H100=2", model, text)
 		}
@@ -290,8 +290,22 @@ func (n limitOrNone) Set(text string) error {
 		text = "0"
 		n.onNone()
 	}
+	if n.Type() == "float64" {
+		text = decimalOf(text)
+	}
 	if n.Value.Set(text) != nil {
 		return errors.New("expected a number such as 4, or none")
 	}
 	return nil
+}
+
+// decimalOf converts a fraction such as 1/7, and leaves any other text as it is.
+func decimalOf(text string) string {
+	above, below, _ := strings.Cut(text, "/")
+	numerator, err1 := strconv.ParseUint(above, 10, 32)
+	denominator, err2 := strconv.ParseUint(below, 10, 32)
+	if err1 != nil || err2 != nil || denominator == 0 {
+		return text
+	}
+	return fmt.Sprint(float64(numerator) / float64(denominator))
 }

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"fmt"
+	"math"
 	"slices"
 
 	"github.com/gpupool/gpupool/internal/core/engine/preempt"
@@ -131,7 +132,7 @@ func (h *HistoryChecker) checkFact(now work.Time, f Fact) error {
 }
 
 // checkQuotaLimit verifies that a placement keeps its tenant within its GPU, CPU, memory and per-model limits. It reads
-// the limits itself, so that it does not share a mistake with package quota.
+// the limits itself, so that it does not share a mistake with package quota. Seven sevenths are 1001 thousandths.
 func (h *HistoryChecker) checkQuotaLimit(f Placed) error {
 	e := h.replica
 	tenant := e.quota.Tenant(e.env.Tasks[f.Task].Tenant())
@@ -139,7 +140,7 @@ func (h *HistoryChecker) checkQuotaLimit(f Placed) error {
 		return nil
 	}
 	use := e.quota.Usage(tenant.Name)
-	if milli := use.Milli + work.TotalMilli(f.Parts); milli > use.Milli && tenant.LimitGPUs > 0 && float64(milli) > tenant.LimitGPUs*1000 {
+	if milli := use.Milli + work.TotalMilli(f.Parts); milli > use.Milli && tenant.LimitGPUs > 0 && float64(milli) > math.Ceil(tenant.LimitGPUs*1001) {
 		return fmt.Errorf("tenant %s now holds %d thousandths, its limit is %g GPUs", tenant.Name, milli, tenant.LimitGPUs)
 	}
 	for _, p := range f.Parts {
@@ -156,7 +157,7 @@ func (h *HistoryChecker) checkQuotaLimit(f Placed) error {
 		added := work.TotalMilli(slices.DeleteFunc(slices.Clone(f.Parts), func(p work.Part) bool {
 			return len(p.Slices) == 0 || !work.IsKind(name, e.env.GPUAt(p.Slices[0].GPU).Model)
 		}))
-		if held := e.quota.HeldOfModel(tenant.Name, name) + added; added > 0 && float64(held) > limit*1000 {
+		if held := e.quota.HeldOfModel(tenant.Name, name) + added; added > 0 && float64(held) > math.Ceil(limit*1001) {
 			return fmt.Errorf("tenant %s now holds %d thousandths of %s, its limit is %g GPUs", tenant.Name, held, name, limit)
 		}
 	}

@@ -125,8 +125,7 @@ func (bp *Policy) beyondLimit(b *work.Booking, others map[int]int) int {
 	}
 	limit := bp.quota.LimitMilli(b.Tenant)
 	for usable := range b.GPUs {
-		withNext := 1000*usable + 1
-		if limit > 0 && total+withNext > limit || !bp.quota.MayEverUse(b.Tenant, model, ofModel+withNext) {
+		if limit > 0 && total+1000*usable >= limit || bp.quota.IsModelUsedUp(b.Tenant, model, ofModel+1000*usable) {
 			return len(b.GPUs) - usable
 		}
 	}

@@ -204,10 +204,10 @@ func (pl *Placer) LoanFor(t *state.Task, parts []work.Part) state.Loan {
 // UsesOthersGuarantee reports whether a task's tenant is above its own guaranteed quota while the free GPUs do not cover
 // what other tenants could still claim, in the pool or on a kind of parts. extraMilli is what the task does not hold yet.
 func (pl *Placer) UsesOthersGuarantee(t *state.Task, parts []work.Part, extraMilli int) bool {
-	headroom := pl.Quota.Headroom(t.Tenant())
-	if headroom >= extraMilli {
+	if pl.Quota.HasHeadroom(t.Tenant(), extraMilli) {
 		return false
 	}
+	headroom := pl.Quota.Headroom(t.Tenant())
 	capacity, _, _ := pl.Cluster.Capacity(t.Pool.Name)
 	return pl.Quota.UnusedGuarantees()-max(headroom, 0) > max(capacity-t.Pool.Shares.HeldMilli()-extraMilli, 0) ||
 		pl.ShortfallByKind(t, parts) > 0

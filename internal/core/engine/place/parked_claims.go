@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/gpupool/gpupool/internal/core/engine/quota"
 	"github.com/gpupool/gpupool/internal/core/engine/state"
 	"github.com/gpupool/gpupool/internal/core/work"
 )
@@ -76,7 +77,7 @@ func (pl *Placer) whyQuotaKeptForWake(t *state.Task, needMilli int) work.Reason 
 	if needMilli == 0 || !t.IsQueued() || t.IsPreempting() {
 		return work.Reason{}
 	}
-	limit := pl.Quota.LimitMilli(t.Tenant())
+	limit := quota.Allowance(pl.Quota.LimitMilli(t.Tenant()))
 	left := limit - pl.Quota.Usage(t.Tenant()).Milli - needMilli
 	wouldBeShort := func(parked *state.Task) bool {
 		if parked.Tenant() != t.Tenant() || !parked.WakeRequested || !parked.HasLostClaim() {

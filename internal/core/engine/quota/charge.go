@@ -106,7 +106,7 @@ func (q *Ledger) NeedsRoundingUp(tenant, pool string, need Usage) bool {
 func (q *Ledger) within(guarantee int, tenant, pool string, need Usage) bool {
 	current := q.Charged(tenant)
 	added := q.Demand(pool, need)
-	return added.BlockedMilli > 0 && current.BlockedMilli+added.BlockedMilli <= guarantee &&
+	return added.BlockedMilli > 0 && current.BlockedMilli+added.BlockedMilli <= Allowance(guarantee) &&
 		!exceeds(current.CPUAsGPUMilli, added.CPUAsGPUMilli, guarantee) &&
 		!exceeds(current.MemoryAsGPUMilli, added.MemoryAsGPUMilli, guarantee)
 }
@@ -135,7 +135,7 @@ func (q *Ledger) MayPreempt(tenant string, guarantee int, victims [][]work.Part,
 	}
 	return slices.ContainsFunc(victims, func(last []work.Part) bool {
 		defer q.ChargeWithUndo(tenant, last, 1)()
-		return excess() > 0
+		return excess() > Allowance(guarantee)-guarantee
 	})
 }
 

@@ -92,7 +92,16 @@ func (q *Ledger) InvalidateGuarantees() { q.inForce, q.roundedUp = nil, nil }
 // Headroom is how much more a tenant can take within its guaranteed quota, in thousandths of a GPU. Everything that it
 // blocks for other tenants counts as taken. The result is negative if the tenant is borrowing.
 func (q *Ledger) Headroom(tenant string) int {
-	return q.Guarantee(tenant) - q.Charged(tenant).BlockedMilli
+	guarantee, blocked := q.Guarantee(tenant), q.Charged(tenant).BlockedMilli
+	if blocked <= Allowance(guarantee) {
+		return max(guarantee-blocked, 0)
+	}
+	return guarantee - blocked
+}
+
+// HasHeadroom reports whether a tenant can take milli more within its guaranteed quota.
+func (q *Ledger) HasHeadroom(tenant string, milli int) bool {
+	return q.Charged(tenant).BlockedMilli+milli <= Allowance(q.Guarantee(tenant))
 }
 
 // UnusedGuarantees is how much the tenants together could still claim by their guaranteed quotas.
@@ -218,7 +227,7 @@ func (p *NonPreemptibleUsage) WhyCannotAdd(tenant string, parts []work.Part, una
 	guarantee, capacity := p.ledger.Guarantee(tenant), p.ledger.capacity()
 	for resource, label := range []string{resourceGPU: "", resourceCPU: "the CPUs of ", resourceMemory: "the memory of "} {
 		held, need := p.held[resource], needs[resource]
-		if need == 0 || held[tenant]+need <= guarantee ||
+		if need == 0 || held[tenant]+need <= Allowance(guarantee) ||
 			p.guaranteedToOthers(tenant, nil /* held */, 1 /* unit */) == 0 { // No other tenant has a guarantee.
 			continue
 		}
@@ -232,10 +241,10 @@ func (p *NonPreemptibleUsage) WhyCannotAdd(tenant string, parts []work.Part, una
 		}
 		// owed is the part of their guarantees that other tenants do not hold yet, which must stay reclaimable.
 		owed := p.guaranteedToOthers(tenant, held, 1 /* unit */)
-		if held[tenant]+need <= p.ledger.mostClaimable(tenant) {
+		if held[tenant]+need <= Allowance(p.ledger.mostClaimable(tenant)) {
 			owed -= p.owedToRoundedUp(tenant, held)
 		}
-		if nonPreemptible+need+owed > total {
+		if nonPreemptible+need > Allowance(max(total-owed, 0)) {
 			return fmt.Sprintf("it needs %s%g GPUs, and %g of %g are left for that: "+
 				"%g are booked or held by non-preemptible work, and %g more are guaranteed to other tenants",
 				label, gpus(need), gpus(max(total-nonPreemptible-owed, 0)), gpus(total), gpus(nonPreemptible), gpus(owed))

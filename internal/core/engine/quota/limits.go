@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"maps"
+	"math"
 	"slices"
 	"strings"
 
@@ -25,6 +26,17 @@ const (
 	// an array can trigger 10,000 of them together.
 	maxOnEnd = 4
 )
+
+// Allowance is the most that fits a quota of milli. A seventh of a GPU is counted as 143, so seven make 1001, and a quota
+// of 1/7 is 142. The allowance covers that rounding, but never a further seventh. Use it to compare, not to add up.
+func Allowance(milli int) int {
+	const seventh = 143
+	sevenths := (7*milli + 6) / 1000
+	return min(max(milli+milli/1000, seventh*sevenths), milli+seventh-1)
+}
+
+// allowanceOf is Allowance for a limit in GPUs.
+func allowanceOf(limit float64) int { return Allowance(int(limit * 1000)) }
 
 // Validate returns an error if a tenant's name or quotas make no sense.
 func Validate(t work.Tenant) error {
@@ -61,9 +73,9 @@ func (q *Ledger) WhyOverLimit(tenant string, need Usage) work.Reason {
 		return work.Reason{}
 	}
 	switch use := q.Usage(tenant); {
-	case need.Milli > 0 && limits.LimitGPUs > 0 && float64(use.Milli+need.Milli) > limits.LimitGPUs*1000:
+	case need.Milli > 0 && limits.LimitGPUs > 0 && use.Milli+need.Milli > allowanceOf(limits.LimitGPUs):
 		return work.WaitLimit.Reasonf("tenant %s uses %g GPUs of its quota limit of %g; this task needs %g more",
-			tenant, gpus(use.Milli), limits.LimitGPUs, gpus(need.Milli))
+			tenant, heldGPUs(use.Milli), shown(limits.LimitGPUs), gpus(need.Milli))
 	case exceeds(use.CPUMilli, need.CPUMilli, limits.LimitCPUMilli):
 		return work.WaitLimit.Reasonf("tenant %s uses %g CPUs of its quota limit of %g; this task needs %g more",
 			tenant, cores(use.CPUMilli), cores(limits.LimitCPUMilli), cores(need.CPUMilli))
@@ -93,9 +105,9 @@ func (q *Ledger) WhyOverModelLimit(tenant, key string, milli int) work.Reason {
 	}
 	for _, name := range slices.Sorted(maps.Keys(limits.LimitModels)) {
 		held, limit := q.HeldOfModel(tenant, name), limits.LimitModels[name]
-		if work.IsKind(name, key) && float64(held+milli) > limit*1000 {
+		if work.IsKind(name, key) && held+milli > allowanceOf(limit) {
 			return work.WaitLimit.Reasonf("tenant %s uses %g %s of its quota limit of %g; this task needs %g more",
-				tenant, gpus(held), gpusOfModel(name), limit, gpus(milli))
+				tenant, heldGPUs(held), gpusOfModel(name), shown(limit), gpus(milli))
 		}
 	}
 	return work.Reason{}
@@ -167,11 +179,11 @@ func (q *Ledger) OverLimitGPUs(tenant string, milli int) (forbidden []int, reaso
 		// If milli is 0, only the current charge is checked, against the limit rounded up to whole GPUs. Without
 		// rounding, a tenant with a limit of 0.5 could never have a share that is charged as a whole GPU.
 		limitMilli := int(limit * 1000)
-		if charged+milli > limitMilli && (milli > 0 || charged > roundUp(limitMilli)) {
+		if charged+milli > Allowance(limitMilli) && (milli > 0 || charged > roundUp(limitMilli)) {
 			forbidden = append(forbidden, notFullyCharged...)
 			reason = work.WaitLimit.Reasonf("with this task, tenant %s would keep %g GPUs or more from others, "+
 				"and its quota limit is %g; a GPU counts whole if it is shared without MIG, or lent by a parked task",
-				tenant, gpus(charged+milli), limit)
+				tenant, gpus(charged+milli), shown(limit))
 		}
 	}
 	limits := q.tenants[tenant]
@@ -235,8 +247,8 @@ func (q *Ledger) CheckSize(tenant, pool string, need Usage, sharedGPUs int, mode
 			tenant, limit, needs)
 	}
 	switch {
-	case tenantLimits.LimitGPUs > 0 && float64(need.Milli) > tenantLimits.LimitGPUs*1000:
-		return refuse(fmt.Sprintf("%g GPUs", tenantLimits.LimitGPUs), fmt.Sprint(gpus(need.Milli)))
+	case tenantLimits.LimitGPUs > 0 && need.Milli > allowanceOf(tenantLimits.LimitGPUs):
+		return refuse(fmt.Sprintf("%g GPUs", shown(tenantLimits.LimitGPUs)), fmt.Sprint(gpus(need.Milli)))
 	case exceeds(0, 1000*sharedGPUs, roundUp(int(tenantLimits.LimitGPUs*1000))):
 		return refuse(fmt.Sprintf("%g GPUs", tenantLimits.LimitGPUs),
 			fmt.Sprint(sharedGPUs, ", because a GPU that is shared without MIG counts whole"))
@@ -252,9 +264,8 @@ func (q *Ledger) CheckSize(tenant, pool string, need Usage, sharedGPUs int, mode
 	// One model within its limit is enough. Otherwise the error names the limits that are too low.
 	var limits []string
 	for _, key := range models {
-		// For shares, a limit is rounded up to whole GPUs. The smallest limit that rounds up to n GPUs is 1000*n-999,
-		// so shares on 2 GPUs need a limit of only 1.001 GPUs.
-		name := q.modelLimitBelow(tenant, key, max(need.Milli, 1000*sharedGPUs-999))
+		// For shares, a limit is rounded up to whole GPUs.
+		name := q.findModelLimit(tenant, key, func(limit int) bool { return need.Milli > Allowance(limit) || 1000*sharedGPUs > roundUp(limit) })
 		if name == "" {
 			return nil
 		}
@@ -269,14 +280,19 @@ func (q *Ledger) CheckSize(tenant, pool string, need Usage, sharedGPUs int, mode
 // MayEverUse reports whether a tenant's limits allow it milli of the GPU model with this key when it holds nothing
 // else.
 func (q *Ledger) MayEverUse(tenant, key string, milli int) bool {
-	return q.modelLimitBelow(tenant, key, milli) == ""
+	return q.findModelLimit(tenant, key, func(limit int) bool { return milli > Allowance(limit) }) == ""
 }
 
-// modelLimitBelow names a limit on the model that is less than milli, if there is one.
-func (q *Ledger) modelLimitBelow(tenant, key string, milli int) string {
+// IsModelUsedUp reports whether a tenant that holds milli of the GPU model with this key has reached a limit on it.
+func (q *Ledger) IsModelUsedUp(tenant, key string, milli int) bool {
+	return q.findModelLimit(tenant, key, func(limit int) bool { return milli >= limit }) != ""
+}
+
+// findModelLimit names a limit on the model that is too low, if there is one.
+func (q *Ledger) findModelLimit(tenant, key string, isTooLow func(milli int) bool) string {
 	limits := q.tenants[tenant].LimitModels
 	for _, name := range slices.Sorted(maps.Keys(limits)) {
-		if work.IsKind(name, key) && float64(milli) > limits[name]*1000 {
+		if work.IsKind(name, key) && isTooLow(int(limits[name]*1000)) {
 			return name
 		}
 	}
@@ -325,6 +341,17 @@ func (q *Ledger) CheckBookedModel(tenant, key string, n int, booked []int) error
 func gpusOfModel(name string) string { return strings.TrimPrefix(name+" GPUs", work.AnyModel+" ") }
 
 func gpus(milli int) float64 { return float64(milli) / 1000 }
+
+// heldGPUs shows seven sevenths as 1.
+func heldGPUs(milli int) float64 {
+	if milli%Allowance(1000) == 0 {
+		return float64(milli / Allowance(1000))
+	}
+	return gpus(milli)
+}
+
+// shown rounds a limit such as 1/7 for a message.
+func shown(limit float64) float64 { return math.Round(limit*1000) / 1000 }
 
 func cores(milli int64) float64 { return float64(milli) / 1000 }
 

@@ -264,7 +264,7 @@ func (ps *PoolStore) WithinGuarantee(t *Task) bool {
 
 // WithinGuaranteeAfter is like WithinGuarantee, once the task's tenant has got extraMilli more.
 func (ps *PoolStore) WithinGuaranteeAfter(t *Task, extraMilli int) bool {
-	return ps.WithinGuarantee(t) && (extraMilli == 0 || extraMilli+ps.MinMilli(t) <= ps.Quota.Headroom(t.Tenant()))
+	return ps.WithinGuarantee(t) && (extraMilli == 0 || ps.Quota.HasHeadroom(t.Tenant(), extraMilli+ps.MinMilli(t)))
 }
 
 // HasRestrictedPriority reports whether a task has high priority by an admin's decision: an operator has set it, or the
