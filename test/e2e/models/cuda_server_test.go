@@ -33,10 +33,7 @@ type cudaServer struct {
 }
 
 func newCUDAServer(t *testing.T, gpus string) cudaServer {
-	venv := os.Getenv("GPUPOOL_TEST_CUDA")
-	if venv == "" {
-		t.Skip("make test-cuda runs it")
-	}
+	venv := requireCUDA(t)
 	requireOnlyLoopback(t)
 	t.Setenv("PYTHONDONTWRITEBYTECODE", "") // Imports would take twice as long.
 	h := newGPUHost(t, 1, vllmTakesAll)
@@ -54,6 +51,15 @@ func newCUDAServer(t *testing.T, gpus string) cudaServer {
 		"CUDA_STANDIN_THIN=1", "VLLM_WORKER_MULTIPROC_METHOD=fork", "OMP_NUM_THREADS=1", "TORCH_COMPILE_DISABLE=1",
 		"VLLM_CACHE_ROOT="+venv+"/cache")
 	return s
+}
+
+// requireCUDA returns the virtualenv with vLLM's CUDA build.
+func requireCUDA(t *testing.T) string {
+	venv := os.Getenv("GPUPOOL_TEST_CUDA")
+	if venv == "" {
+		t.Skip("make test-cuda runs it")
+	}
+	return venv
 }
 
 func requireOnlyLoopback(t *testing.T) {

@@ -11,6 +11,8 @@ import (
 	"testing"
 
 	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/lab/copier"
+	"github.com/gpupool/gpupool/internal/models/engine"
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 	"github.com/gpupool/gpupool/internal/site/unittest"
 	"github.com/gpupool/gpupool/test/harness"
@@ -169,6 +171,16 @@ func TestCUDAWithOldToolkit(t *testing.T) {
 }
 
 func TestCUDASleepKeepsEveryByte(t *testing.T) { runComparison(t, "compare_sleeps.py") }
+
+// TestCUDAMadeModelCopies runs without the stand-in, whose kernels do nothing.
+func TestCUDAMadeModelCopies(t *testing.T) {
+	python := requireCUDA(t) + "/bin/python"
+	for _, isTied := range []bool{false, true} {
+		dir, shape := t.TempDir(), copier.Shape{Layers: 3, Heads: 16, Hidden: 1024, Intermediate: 1024, Vocabulary: 8192, IsTied: isTied}
+		harness.Must(t, copier.Write(t.Context(), dir, shape, engine.CopyWords()))
+		t.Log(harness.Run(exec.CommandContext(t.Context(), python, "-B", cudaRuntime+"check_copying.py", dir)).OK(t))
+	}
+}
 
 func TestCUDALoadersGiveTheSameBytes(t *testing.T) { runComparison(t, "compare_loaders.py") }
 
