@@ -93,7 +93,7 @@ func drawLabTenant(r *rand.Rand, name string) work.Tenant {
 func TestLabsDrawEverySetting(t *testing.T) {
 	notDrawn := strings.Fields(strings.Join([]string{
 		// These are names, or the server's own records.
-		"Pool.Name Pool.ConfigPosition Pool.Successors Tenant.Tokens Tenant.Owner Tenant.Created Tenant.Source",
+		"Pool.Name Pool.ConfigPosition Pool.Successors Tenant.Tokens Tenant.Owner Tenant.Created Tenant.Source Tenant.FillsDisk",
 		// A lab has one server, and a host belongs to one pool.
 		"Pool.Hosts Pool.BorrowFrom Pool.LendGPUs Pool.ScaleOutEvery Pool.OnKubernetes Tenant.Namespaces",
 		// This concerns only the models, whose labs are drawn in lab/serving.

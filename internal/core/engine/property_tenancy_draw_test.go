@@ -90,7 +90,7 @@ func TestTenancyDrawsEveryOption(t *testing.T) {
 		"Spec.After Spec.AfterAny Spec.AfterFailure Spec.AfterEach Spec.AfterSingle",
 		// A user cannot set these, or they have no effect without an admin's exemption.
 		"Spec.RuntimeLimitExempt Spec.TTLIsPoolDefault Spec.AdoptedWorkload Spec.BatchPods Spec.InferredGang Request.QuotaOnlyMilli Request.Indexes Request.BesideMiB Elastic.Labels",
-		"Spec.AwaitsHost Spec.NewHostGPUMiB Spec.ByOwner Spec.ByTask Spec.ByAdmin Spec.ByToken",
+		"Spec.AwaitsHost Spec.NewHostGPUMiB Spec.ByOwner Spec.ByTask Spec.ByAdmin Spec.ByToken Spec.ByPerson",
 		// These only select values for Request.Models and MaxRuntime, as TestDefaultsAreNoNewPolicy shows.
 		"Spec.Groups Pool.DefaultKind",
 		// These choose among hosts, models and pools, and a guarantee promises none in particular.

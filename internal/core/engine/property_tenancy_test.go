@@ -158,6 +158,7 @@ func (n *tenancy) checkLimit(t *Task) {
 	if i < 0 || n.tenants[i].LimitGPUs+n.tenants[i].LimitModels[n.model] == 0 {
 		return
 	}
+	const whole = 7000 // A GPU, in a unit in which both sevenths and thousandths are exact.
 	var closed [8]int
 	var cpu int64
 	for _, l := range n.e.Leases() {
@@ -167,21 +168,25 @@ func (n *tenancy) checkLimit(t *Task) {
 			}
 			cpu += p.CPUMilli
 			for _, s := range slices.Concat(p.Slices, p.ParkedSlices) {
-				closed[s.GPU] += s.Milli
-				if s.Mode == gpu.ModeShared && !n.pool.CrossTenantTimeSlicing {
-					closed[s.GPU] = 1000
+				switch {
+				case s.Mode == gpu.ModeShared && !n.pool.CrossTenantTimeSlicing:
+					closed[s.GPU] = whole
+				case s.Mode == gpu.ModeMIG && s.Milli%143 == 0: // Each seventh has been rounded up.
+					closed[s.GPU] += s.Milli / 143 * whole / 7
+				default:
+					closed[s.GPU] += s.Milli * whole / 1000
 				}
 			}
 		}
 	}
 	kept, x := 0, n.tenants[i]
-	for _, milli := range closed {
-		kept += min(milli, 1000)
+	for _, part := range closed {
+		kept += min(part, whole)
 	}
 	if x.LimitGPUs > 0 {
-		kept = max(kept, int(cpu/8))
+		kept = max(kept, int(cpu/8)*whole/1000)
 	}
-	n.expect("limit", state.MilliToGPUs(kept) <= math.Ceil(x.LimitGPUs+x.LimitModels[n.model]), t)
+	n.expect("limit", float64(kept)/whole <= math.Ceil(x.LimitGPUs+x.LimitModels[n.model]), t)
 }
 
 // checkTurn verifies that a whole GPU goes past a waiting newcomer only by a right, or to a tenant that has used as little.

@@ -82,7 +82,7 @@ func TestUsers(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	left, _ := filepath.Glob(filepath.Join(open, "work", "*", "*"))
+	left, _ := filepath.Glob(filepath.Join(open, "work", "*", "[0-9]*")) // The marker of the volume stays.
 	if len(left) != 1 || left[0] != theirs {
 		t.Errorf("got directories %v, want only the non-empty %s", left, theirs)
 	}
