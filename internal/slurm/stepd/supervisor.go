@@ -289,13 +289,14 @@ func (s *supervisor) warnBeforeLimit(ctx context.Context, warning job.TimeSignal
 	if limit, _ := job.TimeLimit(s.Options); limit > 0 {
 		due = s.began.Add(limit - warning.Lead) // in case the server cannot be reached
 	}
-	var started *time.Time // the server's time for s.began
+	var first *apitype.Task // Its Started is the server's time for s.began. Resuming a suspended job resets that.
 	// If the time limit is shorter than the lead time, the signal is due at once. The first pause lets such a job
 	// install its signal handler. Slurm checks limits every 30 seconds, which has the same effect.
 	for pause := 10 * time.Second; console.Sleep(ctx, pause); {
 		if task, err := s.task(ctx); err == nil && task.RunsUntil != nil && task.Started != nil {
-			started = cmp.Or(started, task.Started) // Keep the first value: resuming a suspended job resets Started.
-			due = s.began.Add(task.RunsUntil.Sub(*started) - warning.Lead)
+			first = cmp.Or(first, &task)
+			step := task.Submitted.Sub(first.Submitted) // A step of the server's clock moves all of a task's times.
+			due = s.began.Add(task.RunsUntil.Sub(*first.Started) - step - warning.Lead)
 		} else if err == nil { // The server reports no time limit. If it cannot be reached, due stays as it is.
 			due = time.Time{}
 		}

@@ -42,6 +42,36 @@ func TestSignalIgnoresTheWallClock(t *testing.T) {
 	}
 }
 
+// steppingServer has a task with a limit of an hour. After 20 minutes its clock is stepped, which moves the task's times.
+type steppingServer struct {
+	began time.Time
+	step  time.Duration
+}
+
+func (s steppingServer) RoundTrip(r *http.Request) (*http.Response, error) {
+	started := s.began
+	if time.Since(s.began) > 20*time.Minute {
+		started = started.Add(s.step)
+	}
+	return taskServer{Submitted: started.Add(-time.Minute), Started: &started, RunsUntil: new(started.Add(time.Hour))}.RoundTrip(r)
+}
+
+func TestSignalIgnoresAStepOfTheServersClock(t *testing.T) {
+	for _, step := range []time.Duration{-8 * time.Hour, 8 * time.Hour} {
+		synctest.Test(t, func(t *testing.T) {
+			server := &http.Client{Transport: steppingServer{time.Now(), step}}
+			connect := func() (*client.Client, error) {
+				return client.New("http://server", "token", client.WithHTTPClient(server))
+			}
+			s := &supervisor{Program: &Program{Console: &console.Console{Connect: connect}}, allocation: &allocation{id: 1}, began: time.Now()}
+			s.warnBeforeLimit(t.Context(), job.TimeSignal{To: "nobody", Lead: time.Minute})
+			if took := time.Since(s.began); took != 59*time.Minute {
+				t.Errorf("after a step of %s, the signal came after %s", step, took)
+			}
+		})
+	}
+}
+
 func TestJobsNeverShareTheirLocks(t *testing.T) {
 	t.Setenv("TMPDIR", t.TempDir())
 	t.Setenv(program.ScratchVariable, filepath.Join(t.TempDir(), "not-mounted"))
