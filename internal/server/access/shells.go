@@ -50,13 +50,13 @@ func (s *SubmitEnvs) Seed(e *engine.Engine) {
 	clear(s.refCounts)
 	s.ended = nil
 	for _, t := range e.Tasks() {
-		switch {
+		switch age := e.Clock().TimeSince(e.Now().Sub(t.Ended), e.Now()); {
 		case !t.HasEnded() || t.OnEndPending(): // The task or its on-end command still needs the shell.
 			s.add(t.ID, t.Spec)
-		case t.Spec.ShellEnvName != "" && t.RerunTask == 0 && e.Now() < t.Ended.Add(rerunRetention):
+		case t.Spec.ShellEnvName != "" && t.RerunTask == 0 && age < rerunRetention:
 			// The task has not been rerun, and still can be.
 			s.add(t.ID, t.Spec)
-			s.ended = append(s.ended, endedTask{t.ID, t.Ended})
+			s.ended = append(s.ended, endedTask{t.ID, e.Now().Add(-age)})
 		}
 	}
 	slices.SortFunc(s.ended, func(a, b endedTask) int { return cmp.Compare(a.at, b.at) })
@@ -86,6 +86,10 @@ func (s *SubmitEnvs) Commit(c loop.Commit) {
 		case engine.StateChanged:
 			if _, has := s.byTask[f.Task]; has && f.State.Terminal() {
 				s.ended = append(s.ended, endedTask{f.Task, ev.At})
+			}
+		case engine.ClockSet:
+			for i := range s.ended {
+				work.Shift(f.Step, &s.ended[i].at)
 			}
 		case engine.TasksPurged:
 			for _, id := range f.Tasks {

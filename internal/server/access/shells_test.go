@@ -44,3 +44,44 @@ func TestShellKeptForRerun(t *testing.T) {
 		}
 	}
 }
+
+// A start in a wrong year, and the one after it, must leave a task that can be rerun.
+func TestShellSurvivesAWrongYear(t *testing.T) {
+	const years = 3 * 365 * 24 * time.Hour
+	store := secrets.Store{Dir: t.TempDir()}
+	stored, err := store.SaveShell("a", "", secrets.Shell{Dir: "/work"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	e, s := engine.New(engine.Config{KeepEnded: 10}), newShells(store, slog.New(slog.DiscardHandler))
+	now := work.Time(20 * years)
+	commit := func(facts ...engine.Fact) {
+		c := loop.Commit{At: now}
+		for _, f := range facts {
+			if err := e.Replay(now, f); err != nil {
+				t.Fatal(err)
+			}
+			c.Events = append(c.Events, loop.Event{At: now, Fact: f})
+		}
+		s.Commit(c)
+	}
+	expect := func(when string, isKept bool) {
+		if _, err := store.Shell("a", stored); (err == nil) != isKept {
+			t.Fatalf("%s, reading the environment gives %v", when, err)
+		}
+	}
+	commit(engine.PoolSet{Pool: work.Pool{Name: "p"}}, engine.TenantSet{Tenant: work.Tenant{Name: "a"}},
+		engine.Submitted{Task: 1, Spec: &work.Spec{Tenant: "a", Pool: "p", ShellEnvName: stored}}, engine.StateChanged{Task: 1, State: work.Failed})
+
+	now = now.Add(years)
+	commit(engine.ClockSet{Step: years})
+	expect("in the wrong year", true)
+	s.Seed(e)
+	expect("after a restart", true)
+	now = now.Add(-years)
+	commit(engine.ClockSet{Step: -years})
+	expect("in the right year", true)
+	now = now.Add(rerunRetention)
+	commit()
+	expect("a week later", false)
+}
