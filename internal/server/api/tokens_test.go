@@ -71,6 +71,29 @@ func TestTokenExpiry(t *testing.T) {
 }
 
 // After a rotation both secrets work for the overlap period, but not beyond the token's expiry.
+// By a wrong year every key has long expired. Creating a token then must not delete them.
+func TestKeysSurviveAWrongYear(t *testing.T) {
+	w, c := timed(t)
+	step := func(by time.Duration) {
+		c.at = c.at.Add(by)
+		_, err := w.host.Apply(t.Context(), engine.SetClock{ClockSet: engine.ClockSet{Step: by}})
+		ok(t, err)
+	}
+	key, err := w.admin.MakeToken(t.Context(), apitype.TokenSpec{Role: "tenant", Tenant: "alice"})
+	ok(t, err)
+	const years = 3 * 365 * 24 * time.Hour
+	step(years)
+	_, err = w.admin.MakeToken(t.Context(), apitype.TokenSpec{Role: "viewer"})
+	ok(t, err)
+	if a := w.whoami(key.Token); !strings.Contains(a.body, "expired at") {
+		t.Errorf("in the wrong year: got %d %s", a.status, a.body)
+	}
+	step(-years)
+	if a := w.whoami(key.Token); a.status != 200 {
+		t.Errorf("in the right year: got %d %s", a.status, a.body)
+	}
+}
+
 func TestTokenRotation(t *testing.T) {
 	w, c := timed(t)
 	first, err := w.admin.MakeToken(t.Context(), apitype.TokenSpec{Role: "tenant", Tenant: "alice", ExpiresIn: "10h"})
