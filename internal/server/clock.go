@@ -23,8 +23,13 @@ func ThisMachine(c *config.Config) loop.Machine {
 	}
 	readAt := time.Now()
 	m := loop.Machine{BootID: proc.BootID(), Uptime: func() time.Duration { return time.Duration(uptime.Nano()) + time.Since(readAt) }}
-	if c.Journal.URL == "" && hasTaskOfBoot(c.DataPath("run"), m.BootID) {
+	if !hasTaskOfBoot(c.DataPath("run"), m.BootID) {
+		return m
+	}
+	if c.Journal.URL == "" {
 		m.Downtime = ageOf(c.DataPath(storage.JournalFile))
+	} else if age := ageOf(c.DataPath(storage.WatermarkFile)); age > 0 {
+		m.MaxDowntime = func() time.Duration { return age + time.Since(readAt) } // It may follow for long before it leads.
 	}
 	return m
 }

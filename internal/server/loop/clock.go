@@ -15,6 +15,8 @@ type Machine struct {
 	// Downtime is for a journal of 0.14.0 or earlier, which does not name its boot. It is how long ago that was last
 	// written, if that was in this boot, and otherwise 0.
 	Downtime time.Duration
+	// MaxDowntime takes its place for a shared journal, or is nil. It returns how long ago this machine last saw a write.
+	MaxDowntime func() time.Duration
 }
 
 const (
@@ -44,6 +46,8 @@ func newClock(stored engine.Boot, newest work.Time, m Machine, wall work.Time, u
 		return clock{Boot: stored}
 	case stored.ID == "" && m.Downtime > 0 && (downtime-m.Downtime).Abs() >= minSlewedOffset:
 		return clock{Boot: at(newest.Add(m.Downtime)), wasSlewed: true}
+	case stored.ID == "" && m.MaxDowntime != nil && downtime-m.MaxDowntime() >= minSlewedOffset:
+		return clock{Boot: at(newest.Add(m.MaxDowntime())), wasSlewed: true}
 	case downtime < 0 || downtime > maxDowntime:
 		return clock{Boot: at(newest)}
 	}

@@ -38,6 +38,22 @@ func TestDowntime(t *testing.T) {
 	}
 }
 
+// Of a journal in Redis, a server knows only when it last saw a record.
+func TestDowntimeOfAnUpgradeOnRedis(t *testing.T) {
+	const newest, uptime = work.Time(50 * year), 100 * time.Hour
+	for name, x := range map[string]struct{ sinceRecord, byWall, want time.Duration }{
+		"after a suspend":      {time.Minute, 8 * time.Hour, time.Minute},
+		"of an idle server":    {8 * time.Hour, time.Minute, time.Minute},
+		"with a long downtime": {8 * time.Hour, 8 * time.Hour, 8 * time.Hour},
+	} {
+		m := Machine{BootID: "this", MaxDowntime: func() time.Duration { return x.sinceRecord }}
+		c := newClock(engine.Boot{}, newest, m, newest.Add(x.byWall), uptime)
+		if got := c.Zero.Add(uptime).Sub(newest); got != x.want {
+			t.Errorf("%s: the downtime is %s, want %s", name, got, x.want)
+		}
+	}
+}
+
 // A jump of the wall clock neither fires timers early nor stalls them when it is corrected.
 func TestWallClockJumps(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
