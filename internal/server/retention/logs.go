@@ -60,10 +60,7 @@ func (f *Files) ShortenLogs(hold func(tenants []string)) (next time.Duration, er
 	short := disk
 	short.Free = min(disk.Free, cutBelow(disk, false))
 	held, restricted := heaviest(disk, logs, tenants), heaviest(short, logs, tenants)
-	isOther := func(t work.Tenant) bool { // The default tenant exists whether or not anybody uses it.
-		return !slices.Contains(restricted, t.Name) && t.Name != work.ModelsTenant && t.Name != auth.DefaultTenant
-	}
-	wantFree := cutBelow(disk, len(restricted) == 1 && len(namesOf(tenants, isOther)) == 0)
+	wantFree := cutBelow(disk, len(restricted) == 1 && isAlone(restricted[0], tenants))
 	running, ended := split(logs)
 	for _, l := range running {
 		var keepFree int64
@@ -82,6 +79,14 @@ func (f *Files) ShortenLogs(hold func(tenants []string)) (next time.Duration, er
 	}
 	err = errors.Join(err, f.shorten(running, othersBelow), f.shorten(ended, othersBelow))
 	return next, err
+}
+
+// isAlone reports whether a tenant is the only one, apart from those that exist whether or not anybody uses them.
+func isAlone(name string, tenants map[string]work.Tenant) bool {
+	isOther := func(t work.Tenant) bool {
+		return t.Name != name && t.Name != work.ModelsTenant && t.Name != auth.DefaultTenant
+	}
+	return len(namesOf(tenants, isOther)) == 0
 }
 
 func namesOf(tenants map[string]work.Tenant, wanted func(work.Tenant) bool) (names []string) {
@@ -120,6 +125,10 @@ func heaviest(d tasklog.Disk, logs []storedLog, tenants map[string]work.Tenant) 
 	}
 	names := slices.Sorted(maps.Keys(byTenant))
 	most := slices.MaxFunc(names, func(a, b string) int { return cmp.Compare(byTenant[a], byTenant[b]) })
+	// A hold protects nobody from a sole user, so it needs logs to be most of what the disk has.
+	if len(names) == 1 && isAlone(most, tenants) && total < (d.Size-d.Free)/2 {
+		return nil
+	}
 	return slices.DeleteFunc(names, func(name string) bool {
 		return name != most && (!tenants[name].FillsDisk || byTenant[name] < byTenant[most]/2)
 	})

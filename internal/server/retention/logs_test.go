@@ -73,6 +73,9 @@ func TestTheTenantWithMostLogsPays(t *testing.T) {
 		"two heavy tenants":           {logs: []logsOf{{"ann", 14, 55, true}, {"bob", 15, 55, true}}, tenants: "ann* bob", held: "ann bob"},
 		"one has cleaned up":          {logs: []logsOf{{"ann", 2, 55, true}, {"bob", 27, 55, true}}, tenants: "ann* bob", held: "bob"},
 		"other data fills the disk":   {logs: []logsOf{{"ann", 3, 55, false}}, otherMiB: 1830, tenants: "ann bob"},
+		"a sole tenant's other data":  {logs: []logsOf{{"ann", 3, 55, true}, {"ann", 3, 55, false}}, otherMiB: 1550, tenants: "ann* default"},
+		"the same beside another":     {logs: []logsOf{{"ann", 6, 55, true}}, otherMiB: 1550, tenants: "ann bob", held: "ann"},
+		"the same beside an admin":    {logs: []logsOf{{"ann", 6, 55, true}, {"default", 1, 1, true}}, otherMiB: 1550, tenants: "ann default", held: "ann"},
 		"a removed tenant's logs":     {logs: []logsOf{{"eve", 30, 55, true}, {"ann", 1, 55, false}}, tenants: "ann bob"},
 		"the models' logs":            {logs: []logsOf{{"models", 30, 55, false}, {"ann", 1, 55, false}}, tenants: "ann models"},
 	} {
