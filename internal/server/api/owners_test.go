@@ -46,7 +46,7 @@ func login(name, tenant, owner string, uid uint32) auth.Identity {
 func TestWhoATenantIs(t *testing.T) {
 	users, uid := &logins{}, uint32(os.Geteuid())
 	named, err := accounts.New(accounts.Options{
-		Users: map[string]string{"vouched": strings.TrimPrefix(auth.OwnerOf(uid), "uid ") + ":0"},
+		Users: map[string]string{"vouched": strings.TrimPrefix(auth.OwnerOf(uid), "uid ") + ":0", "mapped": "54321:54321"},
 		Store: &accounts.Store{File: t.TempDir() + "/accounts.json"},
 	})
 	ok(t, err)
@@ -104,4 +104,11 @@ func TestWhoATenantIs(t *testing.T) {
 	if refusals := w.config.Owners.Review(t.Context(), w.host); len(refusals) != 4 || !strings.Contains(refusals[0].Error(), "guest-key") {
 		t.Errorf("a start lists %v, want the four guests", refusals)
 	}
+
+	// The admin has chosen another user for this tenant's tasks, so its token must not get the login's files.
+	addLogin("mapped")
+	create("mapped")
+	w.config.Owners.Review(t.Context(), w.host)
+	w.token("mapped")
+	check("mapped", false)
 }

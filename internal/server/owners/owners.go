@@ -51,7 +51,7 @@ func (b *Binder) Created(ctx context.Context, l *loop.Loop, name string) error {
 	if b.Logins == nil || l.Auth().Tenants[name].Owner != "" {
 		return nil
 	}
-	return b.bind(ctx, l, name, b.Logins.Namesake(name))
+	return b.bindNamesake(ctx, l, name)
 }
 
 // BeforeUse binds a tenant whose login was added after its quota. Call it before the tenant gets a token, a secret or a
@@ -60,7 +60,7 @@ func (b *Binder) BeforeUse(ctx context.Context, l *loop.Loop, name string) error
 	if t, exists := l.Auth().Tenants[name]; b.Logins == nil || !exists || t.Owner != "" || b.possession(l, name) != "" {
 		return nil
 	}
-	return b.bind(ctx, l, name, b.Logins.Namesake(name))
+	return b.bindNamesake(ctx, l, name)
 }
 
 // Claim gives a tenant without an owner to the login of its name, or says why that needs an admin.
@@ -95,7 +95,7 @@ func (b *Binder) Review(ctx context.Context, l *loop.Loop) (refusals []error) {
 			continue
 		}
 		owner := b.Logins.Namesake(name)
-		if owner == "" {
+		if owner == "" || b.runsAsAnother(name, owner) && b.possession(l, name) == "" {
 			b.mu.Lock()
 			delete(b.namesakes, name)
 			b.mu.Unlock()
@@ -119,6 +119,21 @@ func (b *Binder) Problem(t work.Tenant) string {
 // IsStranger reports whether a tenant has the name of an ordinary login, but is not to be taken for it.
 func (b *Binder) IsStranger(l *loop.Loop, t work.Tenant) bool {
 	return b.Logins != nil && t.Owner == "" && b.possession(l, t.Name) != "" && b.Logins.Namesake(t.Name) != ""
+}
+
+func (b *Binder) bindNamesake(ctx context.Context, l *loop.Loop, name string) error {
+	owner := b.Logins.Namesake(name)
+	if b.runsAsAnother(name, owner) {
+		return nil
+	}
+	return b.bind(ctx, l, name, owner)
+}
+
+// runsAsAnother reports whether process.users gives a tenant another user than its namesake. A binding would override that.
+func (b *Binder) runsAsAnother(name, namesake string) bool {
+	user, isNamed := b.Accounts.Named(name)
+	uid, isUser := auth.UIDOfOwner(namesake)
+	return isNamed && isUser && user.UID != uid
 }
 
 func (b *Binder) bind(ctx context.Context, l *loop.Loop, name, owner string) error {
