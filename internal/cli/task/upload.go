@@ -158,7 +158,8 @@ func (a *app) fetch(ctx context.Context, api *client.Client, id uint64, dir stri
 	}
 	bar := a.ByteProgress("fetching", -1) // The total size is unknown.
 	anyKept := false
-	n, size, err := fetched.Fetch{Dir: dir, Task: cmp.Or(t.Array, id), Submitted: t.Submitted, Kept: func(name, why string) {
+	origin, submitted := fetched.Origin(t, func(id uint64) (apitype.Task, error) { return api.Task(ctx, id) })
+	n, size, err := fetched.Fetch{Dir: dir, Task: cmp.Or(origin, id), Submitted: submitted, Kept: func(name, why string) {
 		a.PrintErrf("skipped %s: %s\n", name, why)
 		anyKept = true
 	}}.Unpack(io.TeeReader(r, bar))

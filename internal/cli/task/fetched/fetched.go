@@ -4,6 +4,7 @@ package fetched
 
 import (
 	"archive/tar"
+	"cmp"
 	"crypto/sha256"
 	"encoding/json"
 	"fmt"
@@ -13,6 +14,7 @@ import (
 	"path/filepath"
 	"time"
 
+	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/fsutil"
 	"github.com/gpupool/gpupool/internal/site/parcel"
 )
@@ -90,11 +92,23 @@ func recordPath(dir, name string) string {
 // Fetch is one download into a directory.
 type Fetch struct {
 	Dir       string
-	Task      uint64    // or its array
+	Task      uint64    // that was given the upload; see Origin
 	Submitted time.Time // zero if the task has left the history
 
 	// Kept is told of each local file that stays, although the task's differs.
 	Kept func(name, why string)
+}
+
+// Origin returns the task or array with which a task's directory was uploaded, and when. A rerun has its original's upload.
+func Origin(t apitype.Task, lookUp func(id uint64) (apitype.Task, error)) (id uint64, submitted time.Time) {
+	for t.RerunOf != 0 {
+		original, err := lookUp(t.RerunOf)
+		if err != nil {
+			return t.RerunOf, t.Submitted
+		}
+		t = original
+	}
+	return cmp.Or(t.Array, t.ID), t.Submitted
 }
 
 // Unpack extracts a task's files, except over those that its user has changed.

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/site/parcel"
 	"github.com/gpupool/gpupool/internal/site/unittest"
 )
@@ -92,4 +93,36 @@ func TestOnlyEditsAreKept(t *testing.T) {
 			unittest.Equal(t, "files reported as kept", l.kept, c.kept)
 		})
 	}
+}
+
+// A rerun starts from the first upload again, so it has none of the edits since.
+func TestAnEditBeforeARerunIsKept(t *testing.T) {
+	t.Setenv("HOME", t.TempDir())
+	t.Setenv("XDG_CACHE_HOME", "")
+	l := &laptop{T: t, dir: t.TempDir(), submitted: time.Now()}
+	history := map[uint64]apitype.Task{
+		2: {ID: 2, Array: 1, Submitted: l.submitted},
+		5: {ID: 5, RerunOf: 2, Submitted: l.submitted.Add(2 * time.Minute)},
+	}
+	lookUp := func(id uint64) (apitype.Task, error) {
+		if t, found := history[id]; found {
+			return t, nil
+		}
+		return apitype.Task{}, errors.New("not found")
+	}
+	rerun := apitype.Task{ID: 6, RerunOf: 5, Submitted: l.submitted.Add(3 * time.Minute)}
+	l.write("v1", -9)
+	l.upload(1)
+	l.write("edit", 1)
+	f := Fetch{Dir: l.dir, Kept: func(_, _ string) { l.kept++ }}
+	f.Task, f.Submitted = Origin(rerun, lookUp)
+	_, _, err := f.Unpack(l.archive("result", 5))
+	unittest.Equal(t, "the error", err, nil)
+	got, _ := os.ReadFile(filepath.Join(l.dir, "file"))
+	unittest.Equal(t, "the file", string(got), "edit")
+	unittest.Equal(t, "the upload", f.Task, 1)
+
+	delete(history, 2)
+	id, _ := Origin(rerun, lookUp)
+	unittest.Equal(t, "the upload of a task that has left the history", id, 2)
 }
