@@ -147,7 +147,7 @@ func (c *client) send(resp *http.Response, piece []byte, pos position) error {
 	limit, totalLimit := maxUnreadEvents, int64(maxTotalUnread)
 	switch pos {
 	case notSSE:
-		limit = maxUnreadOther
+		limit, totalLimit = maxUnreadOther, maxUnreadForLongLines
 	case withinLine:
 		totalLimit = maxUnreadForLongLines
 	case betweenEvents, beforeData, afterData:

@@ -14,7 +14,7 @@ const (
 	maxTotalHeld   = 64 << 20 // requests and whole responses in memory
 	maxTotalUnread = 64 << 20 // responses that their clients have not read yet
 
-	// Long lines get less, so that they leave the rest to other keys' ordinary requests.
+	// Long lines and documents get less, so that they leave the rest to other keys' ordinary requests.
 	maxTotalStashed       = 8 << 20 // see stash
 	maxUnreadForLongLines = maxTotalUnread / 4
 

@@ -246,9 +246,8 @@ func (f *chunkFilter) filter(out, piece []byte) ([]byte, position) {
 	if !f.isJSON {
 		return append(out, piece...), notSSE
 	}
-	if len(f.tail) > 2*tailBytes {
-		f.tail = append(f.tail[:0], f.tail[len(f.tail)-tailBytes:]...)
-		f.truncated = true
+	if f.truncated || len(f.tail) > 2*tailBytes {
+		f.trimTail()
 	}
 	f.tail = append(f.tail, piece...)
 	if !f.truncated {
@@ -260,6 +259,19 @@ func (f *chunkFilter) filter(out, piece []byte) ([]byte, position) {
 	ready := len(out) - f.exchange.rename.partialMatch(out)
 	f.held = append(f.held[:0], out[ready:]...)
 	return out[:ready], notSSE
+}
+
+// trimTail keeps the last tailBytes if they mention the usage, and otherwise only what may be the start of its name.
+func (f *chunkFilter) trimTail() {
+	const name = `"usage":`
+	kept := f.tail[max(len(f.tail)-tailBytes, 0):]
+	if !bytes.Contains(kept, []byte(name)) {
+		kept = kept[max(len(kept)-len(name), 0):]
+	}
+	if !f.truncated { // Give up the large buffer.
+		f.tail, f.truncated = nil, true
+	}
+	f.tail = append(f.tail[:0], kept...)
 }
 
 func (*chunkFilter) takeTokens() int { return 0 }

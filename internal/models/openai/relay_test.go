@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"net/http"
 	"net/http/httptest"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"syscall"
@@ -74,4 +75,20 @@ func TestStatusOfInternalErrors(t *testing.T) {
 	x := &exchange{gateway: &Gateway{Log: slog.New(slog.DiscardHandler)}}
 	unittest.Equal(t, "busy", asError(work.Errorf(work.CodeQueueFull, "busy")).Status, http.StatusTooManyRequests)
 	unittest.Equal(t, "full disk", asError(x.uploadError(&fs.PathError{Err: syscall.ENOSPC})).Status, http.StatusServiceUnavailable)
+}
+
+// Hundreds of long answers can be under way at once.
+func TestALongResponseKeepsLittleButItsUsage(t *testing.T) {
+	for _, after := range []int{0, tailBytes - 100} {
+		f := &chunkFilter{exchange: &exchange{}, isJSON: true}
+		for piece := range slices.Chunk([]byte(`{"data":"`+strings.Repeat("x", 9*tailBytes)), narrowRead) {
+			f.filter(nil, piece)
+		}
+		unittest.Equal(t, "it keeps about one piece", cap(f.tail) <= 2*narrowRead, true)
+		for piece := range slices.Chunk([]byte(`","usage":{"prompt_tokens":7},"more":"`+strings.Repeat("x", after)+`"}`), 5) {
+			f.filter(nil, piece)
+		}
+		f.finish(nil)
+		unittest.Equal(t, "prompt tokens", f.exchange.usage.PromptTokens, 7)
+	}
 }
