@@ -73,6 +73,7 @@ func TestOffload(t *testing.T) {
 		args := strings.Fields(c.command)
 		c.setup.OffloadMiB = offered
 		got := Command{Args: args, Env: []string{"PATH=" + current}, userFlags: parseFlags(args, vLLM().isProgram), setup: c.setup}
+		got.Files = map[string]string{}
 		got.installed = installedVLLM(&got)
 		offloadVLLM(&got, c.shmMiB)
 		added := vLLM().Options(got.Args, nil).HostKVMiB - vLLM().Options(args, nil).HostKVMiB

@@ -49,6 +49,8 @@ var dataDirectory = map[string]policy{
 	// The archive has an export of the journal instead.
 	"journal.db":        excluded,
 	"journal-seen.json": excluded,
+	// A restore needs what it has gained since the backup.
+	"token-changes.jsonl": excluded,
 	// These describe the current machine or process.
 	"nvidia/machine.json":   excluded,
 	"models-use-containers": excluded,
