@@ -55,7 +55,7 @@ func ageOf(file string) time.Duration {
 	if err != nil {
 		return 0
 	}
-	defer os.Remove(probe.Name())
+	defer os.Remove(probe.Name()) //nolint:errcheck // It is empty.
 	defer probe.Close()
 	now, err := probe.Stat()
 	if err != nil {
