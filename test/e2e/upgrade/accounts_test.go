@@ -3,6 +3,7 @@
 package upgrade
 
 import (
+	"cmp"
 	"fmt"
 	"os"
 	"os/exec"
@@ -16,7 +17,7 @@ import (
 	"github.com/gpupool/gpupool/test/harness"
 )
 
-// tenantHost is an installation that other Unix users can reach, with the last release and this one.
+// tenantHost is an installation that other Unix users can reach, with an earlier release and this one.
 type tenantHost struct {
 	*installation
 	dir string
@@ -45,7 +46,12 @@ func (h tenantHost) as(token, script string) string {
 func TestLiveUpgradeOfTenantsTasks(t *testing.T) {
 	hosttest.Long(t)
 	hosttest.RequireRoot(t, "create Unix accounts")
-	_, old := buildRelease(t, lastRelease(t).commit)
+	t.Run("with an account", func(t *testing.T) {
+		_, last := buildRelease(t, lastRelease(t).commit)
+		upgradeTenantsTasks(newTenantHost(t, last, ""), "")
+	})
+
+	_, old := buildRelease(t, "1082da83") // 0.13.0 is the last release whose tenants had no accounts.
 	for defaultUser, name := range map[string]string{`""`: "root", "nobody": "nobody"} {
 		t.Run(name, func(t *testing.T) { upgradeTenantsTasks(newTenantHost(t, old, "default_user: "+defaultUser), name) })
 	}
@@ -53,7 +59,7 @@ func TestLiveUpgradeOfTenantsTasks(t *testing.T) {
 }
 
 // upgradeTenantsTasks upgrades with a task that has ended, one that runs to its end, one that is requeued before the
-// upgrade, one after it, and one that is queued.
+// upgrade, one after it, and one that is queued. oldUser is "" if the tenant has its account already.
 func upgradeTenantsTasks(h tenantHost, oldUser string) {
 	t := h.T
 	h.serve(filepath.Join(h.dir, "old"))
@@ -89,6 +95,7 @@ func upgradeTenantsTasks(h tenantHost, oldUser string) {
 	h.waitLog(later, "attempt 2")
 	account := h.as(ann, "$gpupool exec "+later+" id -un")
 	unittest.Contains(t, "her account", account, "gpupool-ann-")
+	oldUser = cmp.Or(oldUser, account)
 	runIn(t, h.dir, "touch", goOn)
 	for _, c := range []struct{ what, id, users string }{
 		{"ended", ended, oldUser}, {"running", running, oldUser}, {"requeued before", earlier, oldUser + " " + account},
