@@ -206,6 +206,9 @@ func (a *app) showToken(t apitype.NewToken) error {
 		if t.Expires != nil {
 			a.PrintErrf("before then, create a new one, or an admin can rotate it: gpupool tokens rotate %s%s\n", t.ID, alternative)
 		}
+		if t.Role == "inference" && t.Tenant == "default" && t.OldUntil == nil {
+			a.PrintErrln("keys without a tenant share llama.cpp's prompt cache: give a public app's key its own, with --tenant")
+		}
 		if t.OldUntil != nil {
 			a.PrintErrf("the old value is valid until %s\n", t.OldUntil.Format(time.RFC3339))
 		}

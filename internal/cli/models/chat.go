@@ -129,7 +129,7 @@ func (c *chat) ask(ctx context.Context, prompt string) error {
 	messages := append(slices.Clip(c.messages), chatMessage{"user", prompt})
 	stopReports := c.reportWait(ctx)
 	defer stopReports()
-	body, err := c.api.ChatCompletion(ctx, map[string]any{"model": c.model, "messages": messages, "stream": true})
+	body, err := c.api.TryChat(ctx, map[string]any{"model": c.model, "messages": messages, "stream": true})
 	if err != nil {
 		return plainError(ctx, err)
 	}

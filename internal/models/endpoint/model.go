@@ -61,12 +61,16 @@ type Model struct {
 	Wrapped         bool   // its worker must reach into a container or a script
 	LoRA            engine.LoRA
 
-	Scopes          Scopes
-	TracksScopes    bool              // its engines ignore a salt, so Scopes decides how they run
-	CachesPooling   bool              // see engine.Kind.CachesPooling
-	SeparatesScopes bool              // several scopes call those engines, and must not share their cache
-	Media           engine.MediaRules // of its command
-	OwnAdapters     []engine.Adapter  // that its command loads
+	Scopes        Scopes
+	TracksScopes  bool // its engines ignore a salt, so Scopes decides how they run
+	MarksChats    bool // they are llama.cpp's, whose scopes are tenants
+	SharesCache   bool // its definition says that all callers share their cache
+	CachesPooling bool // see engine.Kind.CachesPooling
+	NeverPools    bool // see engine.Kind.NeverPools
+	HasDiskCache  bool // see engine.HasDiskCache
+
+	Media       engine.MediaRules // of its command
+	OwnAdapters []engine.Adapter  // that its command loads
 
 	RunAs       *people.Account                        // its engines' Unix user; nil is the worker's
 	ReadSecrets func(names []string) ([]string, error) // as VARIABLE=VALUE; may be nil

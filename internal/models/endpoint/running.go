@@ -18,6 +18,7 @@ type Sender struct {
 	RequestID, KeyName string
 	Arrived            time.Time
 	Cancel             context.CancelCauseFunc
+	Call               Call
 }
 
 // runsOn reports whether a client's request is with an engine of a model. An adapter's counts for its base model too.

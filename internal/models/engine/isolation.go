@@ -2,6 +2,8 @@ package engine
 
 import (
 	"cmp"
+	"slices"
+	"strings"
 
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/models/modelfile"
@@ -62,6 +64,20 @@ func (k Kind) SharesRAMCache(command, env []string) bool {
 	const variable = "LLAMA_ARG_CACHE_RAM"
 	size = cmp.Or(size, program.Getenv(inner, variable), program.Getenv(env, variable)) // A container gets the model's variables too.
 	return size != "" && size != "0"
+}
+
+// NeverPools reports whether a command of llama.cpp refuses embeddings and scores, as it does unless it is started for them.
+func (k Kind) NeverPools(command, env []string) bool {
+	return k.EmbeddingEnv(command, env, modelfile.Info{}) != nil && k.EmbeddingEnv([]string{k.Program}, env, modelfile.Info{}) != nil
+}
+
+// HasDiskCache reports whether a command has llama.cpp keep prompts on disk, where they outlive its engines.
+func HasDiskCache(command, env []string) bool {
+	const variable = "LLAMA_ARG_CACHE_DISK"
+	isSet := func(word string) bool {
+		return strings.Contains(word, "--cache-disk") || strings.Contains(word, variable+"=") // A word may be a script.
+	}
+	return slices.ContainsFunc(command, isSet) || program.Getenv(env, variable) != ""
 }
 
 // MediaRules is what a command says of the media that requests may name.

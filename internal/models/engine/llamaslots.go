@@ -12,16 +12,6 @@ import (
 // LlamaSlots controls the slots of a llama.cpp engine. It is a function that returns the body of a response with status 200.
 type LlamaSlots func(ctx context.Context, method, path string, body []byte) ([]byte, error)
 
-// Count returns the number of slots, or 0 if the engine does not say.
-func (call LlamaSlots) Count(ctx context.Context) (int, error) {
-	body, err := call(ctx, http.MethodGet, "/props", nil)
-	var props struct {
-		Slots uint16 `json:"total_slots"`
-	}
-	_ = json.Unmarshal(body, &props) // The count is then 0.
-	return int(props.Slots), err
-}
-
 // Wipe replaces a slot's prompt once the slot is idle. It leaves the start of the chat template there, which is no secret
 // and begins most prompts. The route that erases a slot needs --slot-save-path.
 func (call LlamaSlots) Wipe(ctx context.Context, slot int) error {

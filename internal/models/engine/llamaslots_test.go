@@ -27,8 +27,10 @@ func TestSteeringIsFoundOut(t *testing.T) {
 	}), "")
 
 	slots := LlamaSlots(c.do)
-	count, err := slots.Count(t.Context())
-	unittest.Contains(t, "Count", err, "")
+	props, err := slots.Props(t.Context())
+	count := int(props.Slots)
+	unittest.Contains(t, "Props", err, "")
+	unittest.Equal(t, "it copies from busy slots", props.CopiesBusySlots(), false)
 	unittest.Equal(t, "slots", count, 3)
 	for range count + 1 {
 		unittest.Equal(t, "/v1/messages", slots.Steers(t.Context(), "/v1/messages"), false)

@@ -36,6 +36,8 @@ type Caller struct {
 	IsInvalid    func() bool // the key has expired, or was rotated or revoked, so a waiting request must not start; may be nil
 	IsRevoked    func() bool // a running answer must end too; may be nil
 
+	Call endpoint.Call // set by the gateway, for each request
+
 	// The limits of an inference key. Zero values mean none.
 	Models                             []string // names or aliases
 	RequestsPerMinute, TokensPerMinute int
@@ -79,9 +81,10 @@ type Gateway struct {
 	// Secret is the key from which cache salts are derived. It must outlive the server, as the engines do.
 	Secret []byte
 
-	// AddScope stores that a caller's scope calls a model with endpoint.Model.TracksScopes, and returns once the Endpoint
-	// knows. It may be nil.
-	AddScope func(ctx context.Context, model string, c Caller) error
+	// AddScope stores a caller's Call with a model with endpoint.Model.TracksScopes, and returns once the Endpoint knows.
+	// AddTemplate does so for a chat template; see endpoint.Scopes.WithTemplate. They may be nil.
+	AddScope    func(ctx context.Context, model string, c Caller) error
+	AddTemplate func(ctx context.Context, model, launchID, template string) error
 
 	// MediaHosts are allowed in the URLs of media, beside the public internet; see egress.Policy.
 	MediaHosts []string

@@ -98,7 +98,11 @@ func (x *exchange) spill() (err error) {
 		}
 	}
 	kept, _ := parseObject([]byte("{}"))
-	for _, name := range []string{"model", "lora", "lora_path", "lora_id", "stream_options", "store", "cache_salt", "rid", "request_id", "id_slot"} {
+	names := []string{"model", "lora", "lora_path", "lora_id", "stream_options", "store", "cache_salt", "rid", "request_id", "id_slot"}
+	if x.base().MarksChats {
+		names = append(names, "chat_template_kwargs", "n_cache_reuse", "cache_prompt")
+	}
+	for _, name := range names {
 		if value := req.json.fields[name]; len(value) > maxKept {
 			return invalid("%s: expected at most %d bytes, got %d", name, maxKept, len(value))
 		} else if value != nil {

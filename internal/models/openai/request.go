@@ -198,9 +198,7 @@ func (x *exchange) prepare() (arrival event.RequestArrived, err error) {
 		x.keepOriginal()
 	}
 	q.applyPresets(m, x.modelInPath)
-	if x.base().TracksScopes {
-		x.describeSlotRequest()
-	}
+	x.describeCall()
 	arrival = x.describeArrival()
 	x.describeContextRequest(arrival.PromptTokens)
 	return arrival, x.spill()

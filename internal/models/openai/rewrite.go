@@ -112,6 +112,10 @@ func (x *exchange) rewrite(e endpoint.Engine, list *listing) (payload, error) {
 		if x.slot != nil {
 			body.fields["id_slot"] = json.RawMessage(strconv.Itoa(*x.slot))
 		}
+		if x.slotRequest.DeclinesReuse {
+			body.fields["cache_prompt"] = json.RawMessage("false")
+		}
+		x.addMark(body, e)
 		if n := x.limit(); n > 0 {
 			body.fields[x.limitField()] = json.RawMessage(strconv.Itoa(n))
 		}

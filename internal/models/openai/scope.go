@@ -28,7 +28,15 @@ func (c Caller) ownKey() string {
 	return ""
 }
 
-// CacheScope identifies the callers who share a prefix cache. It is stored.
+// TenantScope identifies the callers who share the prefix cache of a llama.cpp. It is stored.
+func (c Caller) TenantScope() string {
+	if c.AllModels {
+		return endpoint.Operators
+	}
+	return Caller{Tenant: c.Tenant, TenantCreated: c.TenantCreated}.CacheScope()
+}
+
+// CacheScope identifies the callers who share any other prefix cache. It is stored.
 func (c Caller) CacheScope() string {
 	return fmt.Sprintf("%q %d %q", c.Tenant, c.TenantCreated, c.ownKey())
 }
@@ -109,17 +117,28 @@ func (x *exchange) isolate(body object, rules engine.Isolation) {
 	}
 }
 
-// enterScope has the caller's scope stored with a model whose engines ignore a salt, before any of them gets its prompt.
+// describeCall sets x.caller.Call, before the body is spilled. It tags an operator's text if that is needed.
+func (x *exchange) describeCall() {
+	q, m, c := &x.req, x.base(), &x.caller
+	if c.Call = (endpoint.Call{}); !readsPrompt(x.path) {
+		return
+	}
+	c.Call = endpoint.Call{Scope: c.CacheScope(), Tenant: c.TenantScope(), Pools: pools(x.path), Unmarked: !isChat(x.path)}
+	if !m.MarksChats || q.json.fields == nil {
+		return
+	}
+	if c.AllModels {
+		c.Call.Tagged = x.needsTag(m) && addTag(q.json, !c.Call.Unmarked)
+	} else {
+		c.Call.HasTag = hasTag(q.raw)
+	}
+	x.describeSlotRequest()
+}
+
+// enterScope has the request's Call stored with a model whose engines ignore a salt, before any of them gets its prompt.
 func (x *exchange) enterScope(ctx context.Context) error {
-	m := x.base()
-	if !m.TracksScopes || !readsPrompt(x.path) {
-		return nil
+	if m := x.base(); x.gateway.AddScope != nil && m.MustRecord(x.caller.Call) {
+		return x.gateway.AddScope(ctx, m.Name, x.caller)
 	}
-	if x.ticket.Scope = x.caller.CacheScope(); m.Scopes.Includes(x.ticket.Scope) || x.gateway.AddScope == nil {
-		return nil
-	}
-	if pools(x.path) && !m.CachesPooling && m.Scopes.First == "" { // No request has read the cache.
-		return nil
-	}
-	return x.gateway.AddScope(ctx, m.Name, x.caller)
+	return nil
 }

@@ -24,10 +24,17 @@ type engineSlots struct {
 	ledger     *sharedctx.Ledger
 	maxTokens  int // see engine.Options
 
-	// These are used if it serves several scopes.
+	launch endpoint.Launch
+
+	learning   sync.Mutex
+	hasLearned bool   // see learnTemplate
+	bos        string // the text of its first token, if it is marked
+
+	// These are used if it is steered.
 	inspecting     sync.Mutex
 	table          *slots.Table // nil until the engine has been inspected
 	steersMessages bool
+	copies         bool // see engine.LlamaProps.CopiesBusySlots
 }
 
 // slotTables holds the slots of each engine, by endpoint.Engine.Instance.
@@ -40,8 +47,9 @@ func (t *slotTables) get(instance string, all *endpoint.Endpoint) *engineSlots {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.byInstance[instance] == nil {
-		kept := map[string]*engineSlots{instance: {}}
-		for _, running := range all.Instances() { // The others have ended.
+		launches := all.Launches()
+		kept := map[string]*engineSlots{instance: {launch: launches[instance]}}
+		for running := range launches { // map order is irrelevant: a copy, without the engines that have ended
 			if s := t.byInstance[running]; s != nil {
 				kept[running] = s
 			}
@@ -52,24 +60,26 @@ func (t *slotTables) get(instance string, all *endpoint.Endpoint) *engineSlots {
 }
 
 // inspect asks the engine about its slots, unless that has been done.
-func (s *engineSlots) inspect(ctx context.Context, control engine.LlamaSlots) error {
+func (s *engineSlots) inspect(ctx context.Context, e endpoint.Engine, control engine.LlamaSlots) error {
 	s.inspecting.Lock()
 	defer s.inspecting.Unlock()
 	if s.table != nil {
 		return nil
 	}
-	count, err := control.Count(ctx)
+	props, err := control.Props(ctx)
 	if err != nil {
 		return err
 	}
-	if count == 0 {
+	if props.Slots == 0 {
 		return Refusal(work.CodeUnavailable, "the engine's /props lacks total_slots, so its callers cannot be kept apart: "+
 			"upgrade llama.cpp, or give it --cache-ram to share its cache", 0)
 	}
 	if s.steersMessages = control.Steers(ctx, "/v1/messages"); ctx.Err() != nil {
 		return ctx.Err()
 	}
-	s.table = slots.New(count)
+	kind, _ := engine.Find(e.Kind) // An unknown kind does not start.
+	s.copies = props.CopiesBusySlots() && !kind.Options(e.Command, e.Env).SplitContext
+	s.table = slots.New(int(props.Slots))
 	return nil
 }
 
@@ -99,13 +109,20 @@ func (x *exchange) describeSlotRequest() {
 	for _, name := range []string{"system", "instructions", "input_prefix", "prompt"} {
 		opening.Write(q.json.fields[name][:min(len(q.json.fields[name]), maxOpening)])
 	}
+	isFollowUp := false
 	for _, name := range []string{"messages", "input"} {
 		if q.json.fields[name] != nil {
 			writeOpening(opening, q.json.fields[name])
 		}
+		for message := range skimElements(q.json.fields[name]) {
+			isFollowUp = isFollowUp || string(skimField(message, `"role"`)) == `"assistant"`
+		}
 	}
 	x.slotRequest = slots.Request{
-		Opening: bytes.Clone(opening.Bytes()[:min(opening.Len(), maxOpening)]),
+		Opening:    bytes.Clone(opening.Bytes()[:min(opening.Len(), maxOpening)]),
+		Size:       len(q.raw),
+		IsChat:     isChat(x.path),
+		IsFollowUp: isFollowUp,
 		// Each further choice takes a slot that the engine picks.
 		Steerable: q.json.fields != nil && generatesText(x.path) && q.maxNumber("n", "n_cmpl") <= 1,
 	}
@@ -113,17 +130,19 @@ func (x *exchange) describeSlotRequest() {
 
 // takeSlot waits for a slot without another scope's prompt, if the engine needs that, and sets x.slot.
 func (x *exchange) takeSlot(ctx context.Context, e endpoint.Engine) error {
-	if x.slot = nil; !e.SeparatesSlots || !readsPrompt(x.path) {
+	if x.slot, x.slotRequest.DeclinesReuse = nil, false; !e.SeparatesSlots || !readsPrompt(x.path) {
 		return nil
 	}
 	s, control := x.gateway.slots.get(e.Instance, x.gateway.Endpoint), slotControl(e)
-	if err := s.inspect(ctx, control); err != nil {
+	if err := s.inspect(ctx, e, control); err != nil {
 		return err
 	}
 	r := x.slotRequest
-	r.Scope = x.caller.CacheScope()
-	r.Steerable = r.Steerable && (s.steersMessages || !strings.HasSuffix(x.path, "/messages"))
-	if pools(x.path) && !x.base().CachesPooling { // These read no cache, so all callers' requests share one turn.
+	isMessages := strings.HasSuffix(x.path, "/messages")
+	r.Scope = x.caller.TenantScope()
+	r.Steerable = r.Steerable && (s.steersMessages || !isMessages)
+	r.Copies, r.AlwaysReuses = s.copies, isMessages // That route drops cache_prompt.
+	if pools(x.path) && !x.base().CachesPooling {   // These read no cache, so all callers' requests share one turn.
 		r.Scope = "pooling"
 	}
 	grant, err := s.table.Acquire(ctx, r)
@@ -144,6 +163,8 @@ func (x *exchange) takeSlot(ctx context.Context, e endpoint.Engine) error {
 		return err
 	}
 	s.table.Wiped(grant)
+	// A request can outlast its grant in the engine: if its client has left, or if an earlier server sent it.
+	x.slotRequest.DeclinesReuse = grant.NoReuse || s.copies && len(control.Busy(ctx)) >= s.table.Running()
 	x.slot, x.freeSlot = &grant.Slot, func() { s.table.Release(grant) }
 	return nil
 }

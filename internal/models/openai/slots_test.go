@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/gpupool/gpupool/internal/models/endpoint"
 	"github.com/gpupool/gpupool/internal/site/unittest"
 )
 
@@ -27,7 +28,7 @@ func slotRoutes() {
 
 func TestSlowReaderKeepsNoSlot(t *testing.T) {
 	m := model("slots")
-	m.SeparateSlots("LLAMA_ARG_CACHE_RAM=0")
+	m.Launch = endpoint.Launch{Separation: endpoint.Steered}.String()
 	w := start(t, 1, m)
 	conn, err := new(net.Dialer).DialContext(t.Context(), "tcp", strings.TrimPrefix(w.url, "http://"))
 	unittest.Contains(t, "connecting", err, "")

@@ -4,6 +4,9 @@
 // the scope whose prompt each slot may hold. It steers a request to a slot, and has that wiped first if it is another
 // scope's. A request that cannot be steered may land in any slot, so its scope takes a turn with the whole engine.
 //
+// Newer engines also copy a prompt from a busy slot, unless either request declines reuse. So of requests that run together,
+// only those of one scope may reuse a prompt.
+//
 // A grant costs one comparison of prompts for each slot.
 package slots
 
@@ -19,14 +22,22 @@ const Any = -1
 // Request asks for a slot.
 type Request struct {
 	Scope     string // not empty
-	Opening   []byte // how its prompt begins
+	Opening   []byte // how its prompt begins; of a chat, what all its turns have in common
+	Size      int    // of its whole body, in bytes
 	Steerable bool   // the engine runs it in the slot that it names, and in no other
+
+	IsChat, IsFollowUp bool // a follow-up is a chat with earlier turns
+
+	Copies        bool // the engine copies from busy slots
+	DeclinesReuse bool // for its sender, which acts on Grant.NoReuse
+	AlwaysReuses  bool // it cannot be told to decline reuse
 }
 
 // Grant lets a request run once the slots in Wipe have been overwritten. It must be released.
 type Grant struct {
-	Slot int
-	Wipe []int
+	Slot    int
+	Wipe    []int
+	NoReuse bool // the request must decline reuse
 
 	request Request
 	ready   chan struct{}
@@ -35,6 +46,7 @@ type Grant struct {
 type slot struct {
 	scope   string // "" is unknown
 	opening []byte
+	size    int
 	usedAt  uint64
 }
 
@@ -87,6 +99,13 @@ func (t *Table) Release(g *Grant) {
 	t.admit()
 }
 
+// Running returns the number of grants that have not been released.
+func (t *Table) Running() int {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return len(t.running)
+}
+
 func (t *Table) admit() {
 	for len(t.waiting) > 0 && t.place(t.waiting[0]) {
 		g := t.waiting[0]
@@ -98,6 +117,11 @@ func (t *Table) admit() {
 // place fills in a grant, or reports false if it must wait.
 func (t *Table) place(g *Grant) bool {
 	r := g.request
+	isOthers := func(other *Grant) bool { return other.request.Scope != r.Scope }
+	if r.Copies && r.AlwaysReuses && slices.ContainsFunc(t.running, func(other *Grant) bool { return isOthers(other) && !other.NoReuse }) {
+		return false
+	}
+	g.NoReuse = r.Copies && !r.AlwaysReuses && slices.ContainsFunc(t.running, isOthers)
 	if r.Steerable && !t.isBusy(Any) {
 		if g.Slot = t.choose(r); g.Slot == Any {
 			return false
@@ -107,12 +131,12 @@ func (t *Table) place(g *Grant) bool {
 			g.Wipe, s.scope = []int{g.Slot}, ""
 		}
 		t.grants++
-		s.opening, s.usedAt = r.Opening, t.grants
+		s.opening, s.size, s.usedAt = r.Opening, r.Size, t.grants
 		return true
 	}
 
 	// Another scope's request could end, and leave its slot to this one, at any moment.
-	if slices.ContainsFunc(t.running, func(other *Grant) bool { return other.request.Scope != r.Scope || len(other.Wipe) > 0 }) {
+	if slices.ContainsFunc(t.running, func(other *Grant) bool { return isOthers(other) || len(other.Wipe) > 0 }) {
 		return false
 	}
 	g.Slot = Any
@@ -128,25 +152,47 @@ func (t *Table) isBusy(slot int) bool {
 	return slices.ContainsFunc(t.running, func(g *Grant) bool { return g.Slot == slot })
 }
 
-// choose returns an idle slot, or Any if there is none. Like llama.cpp, it takes the one that has most of the prompt, if
-// that is over a tenth, and otherwise the least recently used. It compares only the scope's own prompts.
+// minWorthKeeping is the size of a request below which its slot counts as free. Such a greeting is quickly read again.
+const minWorthKeeping = 160
+
+// choose returns an idle slot, or Any if there is none. It compares only the scope's own prompts, and prefers in turn:
+//
+//  1. the slot whose prompt the request continues;
+//  2. a free one;
+//  3. like llama.cpp, the one that has most of the prompt, if that is over a tenth. A follow-up skips this, because it has lost
+//     its slot, probably to the very conversation that it would evict;
+//  4. the least recently used.
 func (t *Table) choose(r Request) int {
-	oldest, similar, longest := Any, Any, len(r.Opening)/10
+	oldest, free, similar, longest := Any, Any, Any, len(r.Opening)/10
+	isOlder := func(i, than int) bool { return than == Any || t.slots[i].usedAt < t.slots[than].usedAt }
 	for i, s := range t.slots {
 		if t.isBusy(i) {
 			continue
 		}
-		if oldest == Any || s.usedAt < t.slots[oldest].usedAt {
+		if isOlder(i, oldest) {
 			oldest = i
+		}
+		if s.size < minWorthKeeping && isOlder(i, free) {
+			free = i
 		}
 		if s.scope != r.Scope {
 			continue
 		}
-		if n := commonPrefix(s.opening, r.Opening); n > longest {
+		n := commonPrefix(s.opening, r.Opening)
+		if r.IsChat && n == len(s.opening) && n == len(r.Opening) {
+			return i
+		}
+		if n > longest {
 			similar, longest = i, n
 		}
 	}
-	if similar != Any {
+	switch {
+	// A plain prompt has no turns, and an editor changes it in the middle.
+	case similar != Any && !r.IsChat && 2*longest >= min(len(r.Opening), len(t.slots[similar].opening)):
+		return similar
+	case free != Any:
+		return free
+	case similar != Any && !r.IsFollowUp:
 		return similar
 	}
 	return oldest

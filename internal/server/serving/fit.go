@@ -173,6 +173,7 @@ func (s *Serving) fit(rm *resolvedModel, all []*resolvedModel) *apitype.ModelFit
 	}
 	defer func() {
 		fit.Summary = strings.Join(append([]string{fit.Summary}, s.endpoint.DescribeSleep(rm.Name)...), " ")
+		rm.describeScopes(fit)
 	}()
 	if rm.hasNoGPU() {
 		fit.Summary = "It runs without a GPU, and waits for none. Give --gpus to change that."

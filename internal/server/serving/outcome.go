@@ -2,12 +2,14 @@ package serving
 
 import (
 	"cmp"
+	"context"
 	"maps"
 	"reflect"
 	"slices"
 	"sync"
 
 	"github.com/gpupool/gpupool/internal/models/catalog"
+	"github.com/gpupool/gpupool/internal/models/endpoint"
 	"github.com/gpupool/gpupool/internal/models/engine"
 	"github.com/gpupool/gpupool/internal/models/revision"
 	"github.com/gpupool/gpupool/internal/models/schedule/event"
@@ -48,6 +50,11 @@ func (s *Serving) storeTried(t event.RevisionTried) {
 	models := s.resolver.propose(nil, s.store.all()).models
 	m := models[t.Model]
 	if m == nil || m.Unprepared || cmp.Or(m.AdapterID, m.Launch) != t.Launch {
+		return
+	}
+	if l := endpoint.ParseLaunch(t.Launch); t.Failure != "" && l.Separation == endpoint.Marked && !m.Unproven && !m.triesAdapters {
+		s.Log.Warn("a model does not start with marks, so its tenants are kept to their own slots", "model", m.Name, "err", t.Failure)
+		_ = s.addTemplate(context.Background(), m.Name, l.ID, "") // It logs its failure.
 		return
 	}
 	concerned := []*resolvedModel{m}

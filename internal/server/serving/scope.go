@@ -3,51 +3,76 @@ package serving
 import (
 	"context"
 	"errors"
+	"fmt"
+	"slices"
 
+	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/catalog"
 	"github.com/gpupool/gpupool/internal/models/endpoint"
+	"github.com/gpupool/gpupool/internal/models/engine"
 	"github.com/gpupool/gpupool/internal/models/modelfile"
 	"github.com/gpupool/gpupool/internal/models/openai"
 )
 
-// applyScopes turns off a cache that ignores a salt, once several scopes have called, unless the model shares it on purpose.
+// applyScopes keeps the callers of an engine that ignores a salt apart, unless the model shares its cache on purpose.
 func (rm *resolvedModel) applyScopes() {
-	noRAMCache := rm.kind.Isolation.NoRAMCache
 	rm.Scopes = rm.stored.Scopes
 	// Files that cannot be read just now may be an encoder's, which has no cache. No new engine could load them, so a
 	// separation that began now would only keep callers from the running one.
 	isUnreadable := rm.files.err != nil && !errors.Is(rm.files.err, modelfile.ErrNotLocal)
-	mustPostpone := isUnreadable && rm.Scopes == endpoint.Scopes{}
+	mustPostpone := isUnreadable && rm.Scopes.IsEmpty()
 	rm.CachesPooling = !mustPostpone && rm.kind.CachesPooling(rm.Command, rm.Env, rm.files.Info)
-	rm.TracksScopes = noRAMCache != "" || rm.CachesPooling || rm.Previous != nil && rm.Previous.TracksScopes // Its engine may still answer.
-	if !rm.TracksScopes || !rm.Scopes.Several {
+	rm.MarksChats = rm.kind.Isolation.NoRAMCache != ""
+	rm.TracksScopes = rm.MarksChats || rm.CachesPooling
+	if p := rm.Previous; p != nil { // Its engine may still answer.
+		rm.MarksChats, rm.TracksScopes = rm.MarksChats || p.MarksChats, rm.TracksScopes || p.TracksScopes
+	}
+	if !rm.TracksScopes {
 		return
 	}
-	rm.SeparatesScopes = !rm.DecidesCacheSalt() && !rm.kind.SharesRAMCache(rm.Command, rm.Env)
-	switch {
-	case !rm.SeparatesScopes:
-	case noRAMCache != "":
-		rm.SeparateSlots(noRAMCache)
-	case rm.CachesPooling:
-		rm.DropPrefixCache(rm.kind.Isolation.NoPrefixCache)
+	rm.NeverPools = rm.kind.NeverPools(rm.Command, rm.Env)
+	rm.HasDiskCache = engine.HasDiskCache(rm.Command, rm.Env)
+	if rm.SharesCache = rm.DecidesCacheSalt() || rm.kind.SharesRAMCache(rm.Command, rm.Env); !rm.SharesCache {
+		rm.Separate(rm.kind)
 	}
 }
 
 // addScope implements openai.Gateway.AddScope. The record reaches the journal before the prompt reaches an engine, so the
 // next server knows whose prompts the engines that it adopts may hold.
 func (s *Serving) addScope(ctx context.Context, model string, c openai.Caller) error {
+	m := s.resolver.propose(nil, s.store.all()).models[model]
+	if m == nil {
+		return nil
+	}
+	return s.amendScopes(ctx, model, func(record endpoint.Scopes) endpoint.Scopes {
+		switch {
+		case record.Epoch > 0:
+		case m.MarksChats && !record.ByTenant:
+			record = byTenant(record, s.pastCallers(model, c), c, m.HasDiskCache)
+		case record.IsEmpty():
+			record.Several = slices.ContainsFunc(s.pastCallers(model, c), func(past openai.Caller) bool { return past.CacheScope() != c.CacheScope() })
+		}
+		return m.Recorded(record, c.Call)
+	})
+}
+
+// addTemplate implements openai.Gateway.AddTemplate.
+func (s *Serving) addTemplate(ctx context.Context, model, launchID, template string) error {
+	return s.amendScopes(ctx, model, func(record endpoint.Scopes) endpoint.Scopes {
+		if template != "" && record.KnowsTemplate(launchID) { // A failure of the marks must stand.
+			return record
+		}
+		return record.WithTemplate(launchID, template)
+	})
+}
+
+func (s *Serving) amendScopes(ctx context.Context, model string, edit func(endpoint.Scopes) endpoint.Scopes) error {
 	// A client that leaves must not abandon a commit, which the endpoint would then not hear of.
 	err := s.store.tryAmend(context.WithoutCancel(ctx), model, func(def *catalog.Model) bool {
-		switch {
-		case def.Scopes.Includes(c.CacheScope()):
-			return false
-		case def.Scopes.First == "" && !s.hadOtherCallers(model, c):
-			def.Scopes.First = c.CacheScope()
-		default:
-			def.Scopes.Several = true
-		}
-		return true
+		before := def.Scopes
+		def.Scopes = edit(before)
+		return def.Scopes != before
 	})
 	if err != nil {
 		s.Log.Warn("cannot store who calls a model", "model", model, "err", err)
@@ -57,18 +82,90 @@ func (s *Serving) addScope(ctx context.Context, model string, c openai.Caller) e
 	return nil
 }
 
-// hadOtherCallers reports whether a model or its adapters have read prompts from outside a caller's scope. The usage totals
-// know of calls for which no scope was stored: those before an upgrade, and embeddings that no cache serves.
-func (s *Serving) hadOtherCallers(model string, c openai.Caller) bool {
+// adminKey is the Caller.Key of the server's own admin token.
+const adminKey = "admin"
+
+// byTenant converts a record of data format 14, or an empty one, at the first call since. past has the earlier callers.
+func byTenant(old endpoint.Scopes, past []openai.Caller, c openai.Caller, hasDiskCache bool) endpoint.Scopes {
+	if old.First != "" && !old.Several {
+		past = []openai.Caller{parseScope(old.First)}
+	}
+	var tenants []string
+	for _, p := range past {
+		p.AllModels = p.Key == adminKey || c.AllModels && p.Key == c.Key
+		if !slices.Contains(tenants, p.TenantScope()) {
+			tenants = append(tenants, p.TenantScope())
+		}
+	}
+	s := endpoint.Scopes{ByTenant: true, Templates: old.Templates}
+	isOfOneTenant := len(tenants) <= 1 || len(tenants) == 2 && slices.Contains(tenants, endpoint.Operators)
+	switch {
+	case !old.Several && len(tenants) <= 1: // Its bare engine stays.
+		for _, only := range tenants {
+			s.First = only
+		}
+	case isOfOneTenant && !hasDiskCache:
+		s = s.Cleared()
+	default:
+		s.Several = true
+	}
+	return s
+}
+
+// parseScope is the inverse of Caller.CacheScope.
+func parseScope(scope string) (c openai.Caller) {
+	_, _ = fmt.Sscanf(scope, "%q %d %q", &c.Tenant, &c.TenantCreated, &c.Key) // endpoint.Operators has no tenant.
+	return c
+}
+
+// pastCallers returns those whose prompts a model or its adapters have read. The usage totals know of calls for which no
+// scope was stored: those before an upgrade, and embeddings that no cache serves.
+func (s *Serving) pastCallers(model string, c openai.Caller) (all []openai.Caller) {
 	for _, def := range s.store.all() {
 		if def.Name != model && def.Base != model {
 			continue
 		}
 		for _, past := range s.usage.callers(def.Name) {
-			if past.TenantCreated = c.TenantCreated; past.CacheScope() != c.CacheScope() { // A removed tenant's rows were renamed.
-				return true
+			past.TenantCreated = c.TenantCreated // A removed tenant's rows were renamed.
+			if past.Tenant != c.Tenant {
+				past.TenantCreated = s.Loop.Auth().Tenants[past.Tenant].Created
 			}
+			all = append(all, past)
 		}
 	}
-	return false
+	return all
+}
+
+// narrowedScopes returns the record with which a model is stored. It is cleared if callers may have lost their access, so
+// that those who remain do not pay for them. A cache on disk would still have their prompts.
+func narrowedScopes(old, def *catalog.Model) endpoint.Scopes {
+	s := def.Scopes
+	isRemoved := func(tenant string) bool { return !slices.Contains(def.Tenants, tenant) }
+	narrows := old != nil && len(def.Tenants) > 0 && (len(old.Tenants) == 0 || slices.ContainsFunc(old.Tenants, isRemoved))
+	if !narrows || engine.HasDiskCache(def.WithCommand().Command, def.Env) {
+		return s
+	}
+	if first := parseScope(s.First).Tenant; !s.Several && (first == "" || !isRemoved(first)) {
+		return s
+	}
+	return s.Cleared()
+}
+
+// describeScopes adds what keeping its tenants apart costs a model.
+func (rm *resolvedModel) describeScopes(fit *apitype.ModelFit) {
+	const remedy = " To avoid that, give each tenant a model of its own with --for, " +
+		"or share the cache with --param cache_salt=shared or llama.cpp's --cache-ram."
+	switch l := endpoint.ParseLaunch(rm.Launch); {
+	case l.Separation == endpoint.Marked:
+		fit.Summary += " Several tenants call it, so each chat begins with its tenant's mark, which keeps their prompts apart " +
+			"in the cache and can change an answer's wording." + remedy
+	case l.Separation == endpoint.Steered:
+		why := "Several tenants send it requests that cannot be marked, such as completions"
+		if rm.Scopes.CannotMark(l.ID) {
+			why = "Several tenants call it, and its chat template cannot be marked"
+		} else if !rm.Scopes.SeveralUnmarked {
+			why = "Several tenants call it, and its chat template is not known until the next chat"
+		}
+		fit.Summary += " " + why + ". So each is kept to its own slots, and the cache in RAM is off." + remedy
+	}
 }

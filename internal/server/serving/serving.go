@@ -128,6 +128,7 @@ func New(o Options) *Serving {
 	s.Gateway = &openai.Gateway{Endpoint: s.endpoint, Limits: o.Limits, Recorder: o.Metrics, Account: s.recordRequest, Log: o.Log}
 	s.Gateway.FindStored, s.Gateway.Refused = s.findStored, s.History.AddRefusal
 	s.Gateway.Secret, s.Gateway.AddScope, s.Gateway.MediaHosts = s.store.keys.secret, s.addScope, o.MediaHosts
+	s.Gateway.AddTemplate = s.addTemplate
 	if o.UsageFile != "" {
 		s.Gateway.Dir = filepath.Dir(o.UsageFile)
 	}

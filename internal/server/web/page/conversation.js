@@ -109,7 +109,8 @@ export class Conversation {
 
 // choices yields the first choice of each event of a chat completion, with the event's model.
 async function* choices(body, id, signal) {
-  const response = await open('/v1/chat/completions', { method: 'POST', body, signal, relayed: true, headers: { 'X-Request-Id': id } });
+  const headers = { 'X-Request-Id': id, 'Gpupool-Test': '1' };
+  const response = await open('/v1/chat/completions', { method: 'POST', body, signal, relayed: true, headers });
   const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
   let rest = '';
   let complete = false;

@@ -1,0 +1,128 @@
+package openai
+
+import (
+	"context"
+	"crypto/hmac"
+	"crypto/sha256"
+	"encoding/hex"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/gpupool/gpupool/internal/models/endpoint"
+	"github.com/gpupool/gpupool/internal/models/engine"
+)
+
+// This file keeps the tenants of a llama.cpp apart by marks. DESIGN.md has the rules, and slots.go what happens without marks.
+
+// isChat reports whether llama.cpp applies its chat template to the requests of a path.
+func isChat(path string) bool {
+	path = strings.TrimSuffix(path, "/")
+	ends := func(suffix string) bool { return strings.HasSuffix(path, suffix) }
+	return slices.ContainsFunc([]string{"/chat/completions", "/responses", "/messages", "/count_tokens", "/input_tokens", "/apply-template"}, ends)
+}
+
+// addMark changes a JSON body if its engine is marked. It overrides the client and the model's presets.
+func (x *exchange) addMark(body object, e endpoint.Engine) {
+	if !x.base().MarksChats || x.gateway.slots.get(e.Instance, x.gateway.Endpoint).launch.Separation != endpoint.Marked {
+		return
+	}
+	if readsPrompt(x.path) {
+		body.fields["n_cache_reuse"] = json.RawMessage("0") // That would look for the prompt behind other tenants' marks.
+	}
+	if isChat(x.path) {
+		mac := hmac.New(sha256.New, x.gateway.Secret)
+		mac.Write([]byte("mark " + x.caller.TenantScope()))
+		body.setPath("chat_template_kwargs."+engine.MarkVariable, jsonString(hex.EncodeToString(mac.Sum(nil))[:engine.MarkDigits]+"\n"))
+	}
+}
+
+// errUnsuitable has a request queued again, for an engine that keeps it apart from other scopes.
+var errUnsuitable = fmt.Errorf("%w: it has the prompts of other tenants", errEngineLost)
+
+// checkEngine is the last word on whether an engine may get the request. It returns errUnsuitable otherwise.
+func (x *exchange) checkEngine(ctx context.Context, e endpoint.Engine) error {
+	m := x.base()
+	if !m.TracksScopes || m.SharesCache {
+		return nil
+	}
+	s := x.gateway.slots.get(e.Instance, x.gateway.Endpoint)
+	if kind, _ := engine.Find(e.Kind); kind.Isolation.NoRAMCache != "" && readsPrompt(x.path) {
+		if err := x.inspectMarks(ctx, s, slotControl(e)); err != nil {
+			return err
+		}
+	}
+	if err := x.enterScope(ctx); err != nil {
+		return err
+	}
+	if !x.base().Admits(e.Kind, s.launch, x.caller.Call) {
+		x.ticket.SetCall(x.caller.Call)
+		return errUnsuitable
+	}
+	return nil
+}
+
+// inspectMarks completes the request's Call with what only the engine can tell.
+func (x *exchange) inspectMarks(ctx context.Context, s *engineSlots, control engine.LlamaSlots) error {
+	isMarked := s.launch.Separation == endpoint.Marked
+	if isMarked || !pools(x.path) { // An embedder is never marked.
+		if err := x.learnTemplate(ctx, s, control); err != nil {
+			return err
+		}
+	}
+	call := &x.caller.Call
+	isGuarded := isMarked || s.launch.Separation == endpoint.Bare && x.base().Scopes.Tagged
+	if !isGuarded || !call.Unmarked || call.Tenant == endpoint.Operators {
+		return nil
+	}
+	prompts, err := x.readPrompts()
+	if err != nil {
+		return err
+	}
+	texts, err := prompts.texts(ctx, control)
+	if errors.Is(err, errTooManyPrompts) {
+		call.HasMark, call.HasTag = isMarked, true
+		return nil
+	}
+	for _, text := range texts {
+		call.HasMark = call.HasMark || isMarked && engine.BeginsWithMark(text, s.bos)
+		call.HasTag = call.HasTag || strings.Contains(text, operatorTag)
+	}
+	return err
+}
+
+// learnTemplate stores an engine's chat template while the model has one tenant, so that the second costs only one restart.
+// Of a marked engine, it stores if the marks do not show. Each engine is asked once.
+func (x *exchange) learnTemplate(ctx context.Context, s *engineSlots, control engine.LlamaSlots) (err error) {
+	s.learning.Lock()
+	defer s.learning.Unlock()
+	m, isMarked := x.base(), s.launch.Separation == endpoint.Marked
+	isCurrent := s.launch.ID == endpoint.ParseLaunch(m.Launch).ID
+	if s.hasLearned || x.gateway.AddTemplate == nil || !isMarked && (!isCurrent || m.Scopes.KnowsTemplate(s.launch.ID)) {
+		return nil
+	}
+	template, showsMarks := "", false
+	if isMarked {
+		var props engine.LlamaProps
+		if props, err = control.Props(ctx); err == nil {
+			s.bos = props.BOS
+			showsMarks, err = control.ShowsMarks(ctx, s.bos)
+		}
+	} else {
+		template, err = control.MarkableTemplate(ctx)
+	}
+	switch {
+	case errors.Is(err, errEngineLost) && isMarked: // Any other error is the engine's answer.
+		return err
+	case errors.Is(err, errEngineLost): // The request itself will show what is wrong.
+		return nil
+	case !showsMarks:
+		if err := x.gateway.AddTemplate(ctx, m.Name, s.launch.ID, template); err != nil && isMarked {
+			return err
+		}
+	}
+	s.hasLearned = true
+	return nil
+}

@@ -1,0 +1,106 @@
+package openai
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"slices"
+	"strings"
+
+	"github.com/gpupool/gpupool/internal/models/engine"
+)
+
+// rawPrompts is the prompts of an unmarked request, as far as they could match a mark or a tag. Each is a JSON string, or a
+// list of strings and tokens.
+type rawPrompts struct {
+	all        []json.RawMessage
+	isTooLarge bool
+}
+
+var errTooManyPrompts = errors.New("the request has too many prompts to look at")
+
+// readPrompts is findPrompts for the request's body, which may be on disk.
+func (x *exchange) readPrompts() (rawPrompts, error) {
+	spool := x.req.spool
+	if spool == nil {
+		return findPrompts(x.req.json), nil
+	}
+	x.gateway.memory.parsing.Lock()
+	defer x.gateway.memory.parsing.Unlock()
+	raw := make([]byte, spool.size)
+	if _, err := spool.file.ReadAt(raw, 0); err != nil {
+		return rawPrompts{}, x.uploadError(err)
+	}
+	body, _ := parseObject(raw) // spill has written it.
+	return findPrompts(body), nil
+}
+
+// findPrompts copies what rawPrompts needs of a body. The shapes are those of tokenize_input_prompts in llama.cpp's
+// tools/server/server-common.cpp.
+func findPrompts(body object) (p rawPrompts) {
+	const maxHead, maxPrompts = 256, 1024
+	size := 0
+	var add func(value []byte, depth int)
+	add = func(value []byte, depth int) {
+		switch {
+		case len(value) == 0 || p.isTooLarge:
+		case depth > 4 || len(p.all) == maxPrompts || value[0] == '[' && size+len(value) > maxHeldBody:
+			p.isTooLarge = true
+		case value[0] == '"': // hasTag has seen all of it.
+			var text string
+			_ = json.Unmarshal(value, &text) // It has been parsed.
+			p.all = append(p.all, jsonString(text[:min(len(text), maxHead)]))
+		case value[0] == '{':
+			o, _ := parseObject(value) // Likewise.
+			add(o.fields["prompt_string"], depth+1)
+		case slices.ContainsFunc(slices.Collect(skimElements(value)), isToken):
+			p.all, size = append(p.all, bytes.Clone(value)), size+len(value)
+		default:
+			for element := range skimElements(value) {
+				add(element, depth+1)
+			}
+		}
+	}
+	for _, name := range []string{"prompt", "input", "content", "query"} {
+		add(body.fields[name], 0)
+	}
+	return p
+}
+
+func isToken(value []byte) bool { return '0' <= value[0] && value[0] <= '9' }
+
+// texts returns the text of each prompt.
+func (p rawPrompts) texts(ctx context.Context, control engine.LlamaSlots) (texts []string, _ error) {
+	const maxCalls = 1024
+	if p.isTooLarge {
+		return nil, errTooManyPrompts
+	}
+	calls := 0
+	for _, prompt := range p.all {
+		pieces := slices.Collect(skimElements(prompt))
+		if prompt[0] == '"' {
+			pieces = [][]byte{prompt}
+		}
+		var whole strings.Builder
+		for len(pieces) > 0 {
+			var tokens []json.RawMessage
+			for ; len(pieces) > 0 && isToken(pieces[0]); pieces = pieces[1:] {
+				tokens = append(tokens, pieces[0])
+			}
+			var text string
+			var err error
+			if tokens == nil {
+				_ = json.Unmarshal(pieces[0], &text) // The engine refuses any other type.
+				pieces = pieces[1:]
+			} else if calls++; calls > maxCalls {
+				return nil, errTooManyPrompts
+			} else if text, err = control.Detokenize(ctx, tokens); errors.Is(err, errEngineLost) { // It refuses unknown tokens anyway.
+				return nil, err
+			}
+			whole.WriteString(text)
+		}
+		texts = append(texts, whole.String())
+	}
+	return texts, nil
+}
