@@ -26,13 +26,16 @@ func BeginsWithMark(prompt, bos string) bool {
 	return found && len(digits) == MarkDigits && strings.Trim(digits, "0123456789abcdef") == ""
 }
 
+// markedTemplate puts the variable before a template.
+func markedTemplate(template string) string { return "{{ " + MarkVariable + " }}" + template }
+
 // maxVariableBytes is below Linux's limit for one variable, MAX_ARG_STRLEN.
 const maxVariableBytes = 100 << 10
 
 // WithMarks returns what a command needs in order to mark its chats. template is the one that it has without marks. Whether
 // a script passes that on shows only once it runs; see LlamaSlots.ShowsMarks.
 func (k Kind) WithMarks(command []string, template string) (flags, env []string, file []Text) {
-	marked := "{{ " + MarkVariable + " }}" + template
+	marked := markedTemplate(template)
 	if k.takesFlags(command) {
 		const word = "gpupool-marked.jinja" // The worker writes a Text that it cannot find, and names that file instead.
 		// --cache-reuse finds a prompt's text behind another's mark, and /v1/messages cannot turn it off.

@@ -3,11 +3,13 @@ package openai_test
 import (
 	"bufio"
 	"context"
+	"encoding/json"
 	"fmt"
 	"net"
 	"net/http"
 	"strconv"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -44,4 +46,55 @@ func TestSlowReaderKeepsNoSlot(t *testing.T) {
 	next := w.open(ctx, "/v1/chat/completions", body)
 	defer next.Body.Close()
 	unittest.Equal(t, "the next request", next.StatusCode, http.StatusOK)
+}
+
+// busySlotRoutes makes the mock engine copy a prompt from a running request, as llama.cpp does since build 13445: whatever
+// their slots, unless either has cache_prompt false (find_donor and can_share_task in tools/server/server-context.cpp).
+func busySlotRoutes() {
+	var donors sync.Map
+	http.HandleFunc("GET /props", func(w http.ResponseWriter, _ *http.Request) {
+		fmt.Fprint(w, `{"total_slots":4,"build_info":"b13445-0"}`)
+	})
+	http.HandleFunc("POST /v1/completions", func(w http.ResponseWriter, r *http.Request) {
+		q := struct {
+			Prompt string
+			Stream bool
+			Reuses bool `json:"cache_prompt"`
+		}{Reuses: true}
+		_ = json.NewDecoder(r.Body).Decode(&q)
+		if !q.Stream {
+			_, isBusy := donors.Load(q.Prompt)
+			fmt.Fprintf(w, `{"copied":%t}`, isBusy && q.Reuses)
+			return
+		}
+		if q.Reuses {
+			donors.Store(q.Prompt, true)
+			defer donors.Delete(q.Prompt)
+		}
+		w.Header().Set("Content-Type", "text/event-stream")
+		fmt.Fprint(w, `data: {"choices":[{"text":"la"}]}`+"\n\n")
+		_ = http.NewResponseController(w).Flush()
+		<-r.Context().Done()
+	})
+}
+
+func TestNoCopyFromAnotherTenantsBusySlot(t *testing.T) {
+	m := model("busy-slots")
+	m.Launch, m.MarksChats = endpoint.Launch{Separation: endpoint.Steered}.String(), true
+	w := start(t, 1, m)
+	complete := func(tenant string, stream bool) string {
+		body := fmt.Sprintf(`{"model":"busy-slots","prompt":"secret","cache_prompt":true,"stream":%t}`, stream)
+		r, _ := http.NewRequestWithContext(t.Context(), http.MethodPost, w.url+"/v1/completions", strings.NewReader(body))
+		r.Header.Set("Authorization", "Bearer "+tenant)
+		resp, err := http.DefaultClient.Do(r)
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { _ = resp.Body.Close() })
+		line, _ := bufio.NewReader(resp.Body).ReadString('\n')
+		return line
+	}
+	unittest.Contains(t, "Ann's stream", complete("ann", true), `"la"`)
+	unittest.Contains(t, "her second request", complete("ann", false), `"copied":true`)
+	unittest.Contains(t, "Bob's guess", complete("bob", false), `"copied":false`)
 }

@@ -342,8 +342,11 @@ func double() {
 		answer(w, r, q.User, q.Stream, max(q.Most, 3))
 	})
 	scriptedRoutes()
-	if os.Getenv("ENGINE_DOUBLE") == "slots" {
+	switch os.Getenv("ENGINE_DOUBLE") {
+	case "slots":
 		slotRoutes()
+	case "busy-slots":
+		busySlotRoutes()
 	}
 	if err := http.ListenAndServe("127.0.0.1:"+os.Getenv("PORT"), nil); err != nil {
 		panic(err)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"testing"
 	"testing/synctest"
 
@@ -23,6 +24,7 @@ func TestNoRequestMeetsAnotherScopesPrompt(t *testing.T) {
 			for step := 0; step < 300 || open > 0; step++ {
 				if step < 300 && random.IntN(4) == 0 {
 					r := Request{Scope: []string{"ann", "bob", "eve"}[random.IntN(3)], Opening: []byte{byte(random.IntN(3))}, Steerable: random.IntN(4) > 0}
+					r.Copies, r.AlwaysReuses = seed%2 == 0, step%3 == 0
 					open++
 					go func() {
 						g, _ := table.Acquire(t.Context(), r)
@@ -64,7 +66,7 @@ func TestNoRequestMeetsAnotherScopesPrompt(t *testing.T) {
 func TestScopesKeepTheirSlots(t *testing.T) {
 	table := New(3)
 	ask := func(scope, opening string) (slot int, wiped bool) {
-		g, err := table.Acquire(t.Context(), Request{Scope: scope, Opening: []byte(opening), Steerable: true})
+		g, err := table.Acquire(t.Context(), Request{Scope: scope, Opening: []byte(opening), Size: 1000, Steerable: true})
 		unittest.Contains(t, "Acquire", err, "")
 		defer table.Release(g)
 		defer table.Wiped(g)
@@ -104,5 +106,51 @@ func TestCancelledTurnHoldsNobodyUp(t *testing.T) {
 		cancel()
 		first, second := <-results, <-results
 		unittest.Equal(t, "one is cancelled, and one runs", (first == nil) != (second == nil), true)
+	})
+}
+
+func TestConversationsKeepTheirSlots(t *testing.T) {
+	system := strings.Repeat("Be brief. ", 100)
+	chat := func(question string, isFollowUp bool) Request {
+		return Request{Opening: []byte(system + question), Size: 2000, IsChat: true, IsFollowUp: isFollowUp}
+	}
+	code := func(text string) Request { return Request{Opening: []byte(system + text), Size: 2000} }
+	greeting, old := Request{Opening: []byte("Hi"), Size: 80, IsChat: true}, Request{Opening: []byte("Old"), Size: 2000}
+	for what, c := range map[string]struct {
+		requests []Request
+		want     []int
+	}{
+		"free slots first":       {[]Request{greeting, chat("a", false), chat("b", false), chat("c", false), chat("a", true), chat("b", true)}, []int{0, 1, 2, 0, 1, 2}},
+		"then the system prompt": {[]Request{old, chat("a", false), chat("b", false), chat("c", false)}, []int{0, 1, 2, 1}},
+		"no eviction by turns":   {[]Request{old, chat("a", false), chat("b", false), chat("c", false), chat("a", true), chat("c", true)}, []int{0, 1, 2, 1, 0, 1}},
+		"an edited file":         {[]Request{code("func a"), code("func b"), code("")}, []int{0, 0, 0}},
+	} {
+		table := New(3)
+		var got []int
+		for _, r := range c.requests {
+			r.Scope, r.Steerable = "ann", true
+			g, _ := table.Acquire(t.Context(), r)
+			table.Wiped(g)
+			table.Release(g)
+			got = append(got, g.Slot)
+		}
+		unittest.Equal(t, what, got, c.want)
+	}
+}
+
+func TestOneScopeAtATimeReusesIfTheEngineCopies(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		table := New(4)
+		acquire := func(scope string, alwaysReuses bool) *Grant {
+			g, _ := table.Acquire(t.Context(), Request{Scope: scope, Steerable: true, Copies: true, AlwaysReuses: alwaysReuses})
+			return g
+		}
+		ann, bob := acquire("ann", false), acquire("bob", false)
+		unittest.Equal(t, "who declines reuse", []bool{ann.NoReuse, bob.NoReuse}, []bool{false, true})
+		go acquire("eve", true)
+		synctest.Wait()
+		unittest.Equal(t, "requests that run while Ann's does", table.Running(), 2)
+		table.Release(ann)
+		unittest.Equal(t, "requests that run afterwards", table.Running(), 2)
 	})
 }

@@ -1,50 +1,87 @@
 package serving
 
 import (
+	"cmp"
+	"encoding/json"
 	"slices"
 	"strings"
 	"testing"
 
 	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/models/catalog"
+	"github.com/gpupool/gpupool/internal/models/endpoint"
 	"github.com/gpupool/gpupool/internal/models/openai"
 	"github.com/gpupool/gpupool/internal/site/unittest"
 )
 
-func TestSecondScopeTurnsTheRAMCacheOff(t *testing.T) {
-	ann, bob := openai.Caller{Tenant: "ann", Key: "1"}, openai.Caller{Tenant: "bob"}
+// calling returns a caller with the Call of a chat, or of a completion.
+func calling(c openai.Caller, isChat bool) openai.Caller {
+	c.Call = endpoint.Call{Scope: c.CacheScope(), Tenant: c.TenantScope(), Unmarked: !isChat}
+	return c
+}
+
+func TestLaunchFollowsTheTenants(t *testing.T) {
+	callers := map[string]openai.Caller{
+		"ann": {Tenant: "ann", Key: "1"}, "ann2": {Tenant: "ann", Key: "2"}, "newAnn": {Tenant: "ann", TenantCreated: 1}, "bob": {Tenant: "bob"},
+		"key1": {Tenant: "default", Key: "1"}, "key2": {Tenant: "default", Key: "2"}, "admin": {Tenant: "default", Key: "admin", AllModels: true},
+	}
+	const firstKey, several = `{"first":"\"default\" 0 \"1\""}`, `{"first":"\"default\" 0 \"1\"","several":true}`
 	for what, c := range map[string]struct {
-		flags, env    string
-		params        map[string]any
-		before, calls []openai.Caller // before an upgrade, and since
-		restarts      bool
+		flags, env     string
+		params         map[string]any
+		stored, before string // the record and the callers of data format 14
+		steps          string // NAME chats, NAME! completes, and for=NAME narrows the model
+		want           string // the end of its launch
 	}{
-		"one tenant":                {calls: []openai.Caller{ann, {Tenant: "ann", Key: "2"}}},
-		"two tenants":               {calls: []openai.Caller{ann, bob}, restarts: true},
-		"two keys of default":       {calls: []openai.Caller{{Tenant: "default", Key: "1"}, {Tenant: "default", Key: "2"}}, restarts: true},
-		"a reused name":             {calls: []openai.Caller{ann, {Tenant: "ann", TenantCreated: 1}}, restarts: true},
-		"the same after an upgrade": {before: []openai.Caller{ann}, calls: []openai.Caller{ann}},
-		"another after an upgrade":  {before: []openai.Caller{ann}, calls: []openai.Caller{bob}, restarts: true},
-		"its own flag":              {flags: "--cache-ram 100", calls: []openai.Caller{ann, bob}},
-		"its own variable":          {env: "LLAMA_ARG_CACHE_RAM=-1", calls: []openai.Caller{ann, bob}},
-		"its own salt":              {params: map[string]any{"cache_salt": "all"}, calls: []openai.Caller{ann, bob}},
-		"no RAM cache anyway":       {flags: "-cram 0", calls: []openai.Caller{ann, bob}, restarts: true},
+		"one tenant":                     {steps: "ann ann2!"},
+		"two keys of default":            {steps: "key1! key2!"},
+		"two tenants":                    {steps: "ann bob", want: "-marked"},
+		"one of them completes":          {steps: "ann bob! ann", want: "-marked"},
+		"both complete":                  {steps: "ann! bob!", want: "-separate"},
+		"the second reads a disk":        {flags: "--cache-disk /d", steps: "ann bob!", want: "-separate"},
+		"a reused name":                  {steps: "ann newAnn", want: "-marked"},
+		"an admin alone":                 {before: "admin", steps: "admin admin!"},
+		"a tenant after an admin":        {steps: "admin ann", want: "-1"},
+		"narrowed":                       {steps: "ann! bob! for=bob bob", want: "-1"},
+		"narrowed to its one tenant":     {steps: "ann for=ann ann"},
+		"narrowed to another":            {steps: "ann for=bob bob", want: "-1"},
+		"narrowed, with a disk":          {flags: "--cache-disk /d", steps: "ann for=bob bob", want: "-marked"},
+		"the same after an upgrade":      {before: "ann", steps: "ann"},
+		"another after an upgrade":       {before: "ann", steps: "bob", want: "-marked"},
+		"a colleague after an upgrade":   {stored: firstKey, before: "key1", steps: "key2"},
+		"a tenant after a stored key":    {stored: firstKey, before: "key1", steps: "bob", want: "-marked"},
+		"an upgraded team, without call": {stored: several, before: "key1 key2", want: "-separate"},
+		"an upgraded team":               {stored: several, before: "key1 key2 admin", steps: "key2", want: "-1"},
+		"upgraded tenants":               {stored: several, before: "key1 bob", steps: "key1", want: "-marked"},
+		"its own flag":                   {flags: "--cache-ram 100", steps: "ann bob"},
+		"its own variable":               {env: "LLAMA_ARG_CACHE_RAM=-1", steps: "ann bob"},
+		"its own salt":                   {params: map[string]any{"cache_salt": "all"}, steps: "ann bob"},
+		"no RAM cache anyway":            {flags: "-cram 0", steps: "ann bob", want: "-marked"},
 	} {
 		o := host(t)
 		s := New(o)
 		spec := apitype.ModelSpec{Name: "m", GPUs: "1", Command: strings.Fields("llama-server " + c.flags), Env: strings.Fields(c.env), SetParams: c.params}
-		unittest.Contains(t, what, s.store.save(t.Context(), newStored(spec, nil, nil)), "")
+		def := newStored(spec, nil, nil)
+		must(t, json.Unmarshal([]byte(cmp.Or(c.stored, "{}")), &def.Scopes))
+		must(t, s.store.save(t.Context(), def))
 		served := func(s *Serving) *resolvedModel { return s.resolver.propose(nil, s.store.all()).models["m"] }
-		launch := served(s).Launch
-		for _, past := range c.before {
-			s.usage.add(past, openai.Usage{Model: "m", Tenant: past.Tenant, PromptTokens: 9})
+		id := endpoint.ParseLaunch(served(s).Launch).ID
+		for name := range strings.FieldsSeq(c.before) {
+			s.usage.add(callers[name], openai.Usage{Model: "m", Tenant: callers[name].Tenant, PromptTokens: 9})
 		}
-		for _, caller := range c.calls {
-			unittest.Contains(t, what, s.addScope(t.Context(), "m", caller), "")
+		for step := range strings.FieldsSeq(c.steps) {
+			if tenant, narrows := strings.CutPrefix(step, "for="); narrows {
+				s.store.amend("m", func(def *catalog.Model) bool { def.Tenants = []string{tenant}; return true })
+				continue
+			}
+			name, completes := strings.CutSuffix(step, "!")
+			must(t, s.addScope(t.Context(), "m", calling(callers[name], !completes)))
+			must(t, s.addTemplate(t.Context(), "m", id, "{{ messages }}"))
 			s = New(o) // The server restarts.
 		}
 		m := served(s)
-		unittest.Equal(t, what+": it restarts", m.Launch != launch, c.restarts)
-		unittest.Equal(t, what+": its RAM cache is off", slices.Contains(m.Env, "LLAMA_ARG_CACHE_RAM=0"), c.restarts)
+		unittest.Equal(t, what+": its launch", m.Launch, id+c.want)
+		unittest.Equal(t, what+": its RAM cache is off", slices.Contains(m.Env, "LLAMA_ARG_CACHE_RAM=0"), c.want == "-separate")
 	}
 }
 
@@ -66,7 +103,7 @@ func TestSecondScopeTurnsTheCacheOfSGLangsEmbedderOff(t *testing.T) {
 		served := func() *resolvedModel { return s.resolver.propose(nil, s.store.all()).models["m"] }
 		launch := served().Launch
 		for tenant := range strings.FieldsSeq(c.tenants) {
-			must(t, s.addScope(t.Context(), "m", openai.Caller{Tenant: tenant}))
+			must(t, s.addScope(t.Context(), "m", calling(openai.Caller{Tenant: tenant}, false /* isChat */)))
 		}
 		unittest.Equal(t, what+": it restarts", served().Launch != launch, c.restarts)
 		if c.restarts {
@@ -92,7 +129,7 @@ func TestUnreadableFilesBeginNoSeparation(t *testing.T) {
 		spec := apitype.ModelSpec{Name: "m", GPUs: "1", Command: strings.Fields("llama-server --embeddings " + c.source)}
 		must(t, s.store.save(t.Context(), newStored(spec, nil, nil)))
 		for tenant := range strings.FieldsSeq(c.tenants) {
-			must(t, s.addScope(t.Context(), "m", openai.Caller{Tenant: tenant}))
+			must(t, s.addScope(t.Context(), "m", calling(openai.Caller{Tenant: tenant}, false /* isChat */)))
 		}
 		if read := s.described("m").metadataRead; read != nil {
 			read.wait(t.Context())

@@ -1,0 +1,89 @@
+package openai
+
+import (
+	"context"
+	"encoding/json"
+	"strings"
+	"testing"
+
+	"github.com/gpupool/gpupool/internal/models/endpoint"
+	"github.com/gpupool/gpupool/internal/site/unittest"
+)
+
+func llamaGateway(t *testing.T, scopes endpoint.Scopes, separation endpoint.Separation) *Gateway {
+	m := ofKind("llama.cpp")
+	m.TracksScopes, m.MarksChats, m.Scopes = true, true, scopes
+	g := gatewayOf(t, m)
+	g.slots.byInstance = map[string]*engineSlots{"": {launch: endpoint.Launch{Separation: separation}}}
+	return g
+}
+
+func TestNoBodyUndoesItsMark(t *testing.T) {
+	g, ann := llamaGateway(t, endpoint.Scopes{Several: true, ByTenant: true}, endpoint.Marked), Caller{Tenant: "default", Key: "1"}
+	markOf := func(c Caller, route, body string) string {
+		var kwargs map[string]any
+		unittest.Contains(t, body, json.Unmarshal([]byte(sentField(t, g, c, "m/"+route, body, "chat_template_kwargs")), &kwargs), "")
+		mark, _ := kwargs["gpupool_scope"].(string)
+		return mark
+	}
+	want := markOf(ann, "v1/chat/completions", `{}`)
+	unittest.Equal(t, "its length", len(want), 9)
+	unittest.Equal(t, "another key's", markOf(Caller{Tenant: "default", Key: "2"}, "v1/messages", `{}`), want)
+	unittest.Equal(t, "another tenant's is the same", markOf(Caller{Tenant: "bob"}, "v1/responses", `{}`) == want, false)
+	for _, padding := range []string{"", strings.Repeat("a ", maxHeldBody)} {
+		for _, kwargs := range []string{`null`, `[]`, `"x"`, `{"gpupool_scope":""}`, `{"gpupool_scope":1,"gpupool_\u0073cope":2}`, `{},"chat_template_kwargs":{}`} {
+			body := `{"user":"` + padding + `","n_cache_reuse":1,"chat_template_kwargs":` + kwargs + `}`
+			unittest.Equal(t, kwargs, markOf(ann, "chat/completions", body), want)
+		}
+		body := `{"user":"` + padding + `","n_cache_reuse":1,"chat_template_kwargs":{"own":1}}`
+		unittest.Contains(t, "its own variable", sentField(t, g, ann, "m/v1/messages", body, "chat_template_kwargs"), `"own":1`)
+		unittest.Equal(t, "n_cache_reuse", sentField(t, g, ann, "m/completion", body, "n_cache_reuse"), "0")
+	}
+}
+
+func TestOnlyAnOperatorBesideATenantIsTagged(t *testing.T) {
+	ann, admin := Caller{Tenant: "ann"}, Caller{Tenant: "default", AllModels: true}
+	alone := llamaGateway(t, endpoint.Scopes{First: endpoint.Operators, ByTenant: true}, endpoint.Bare)
+	beside := llamaGateway(t, endpoint.Scopes{First: ann.TenantScope(), ByTenant: true}, endpoint.Bare)
+	for body, route := range map[string]string{ // ^ stands for the tag.
+		`{"messages":[{"role":"user","content":"^a"},{"role":"user","content":"b"}]}`:                             "v1/chat/completions",
+		`{"messages":[{"content":[{"type":"text","text":"^a"}]}],"tools":[{"function":{"description":"^does"}}]}`: "v1/chat/completions",
+		`{"messages":[{"content":"a"}],"system":"^be brief"}`:                                                     "v1/messages",
+		`{"instructions":"","input":"^a"}`:                                                                        "v1/responses",
+		`{"prompt":"^a"}`:                                                                                         "completion",
+		`{"prompt":["a","b"]}`:                                                                                    "completion",
+		`{"input":"a"}`:                                                                                           "v1/embeddings",
+		`{"messages":[[[[[[[[7]]]]]]]]}`:                                                                          "v1/messages",
+	} {
+		plain := strings.ReplaceAll(body, "^", "")
+		got := func(g *Gateway, c Caller) string {
+			text, err := sent(t, g, c, "m/"+route, plain)
+			unittest.Contains(t, body, err, "")
+			return strings.ReplaceAll(text, operatorTag, "^")
+		}
+		unittest.Equal(t, "an operator beside a tenant", got(beside, admin), body)
+		unittest.Equal(t, "an operator alone", got(alone, admin), plain)
+		unittest.Equal(t, "the tenant", got(beside, ann), plain)
+	}
+	for body, want := range map[string]bool{`"a` + operatorTag + `"`: true, `"\u00e9\uFDd0"`: true, `"\ufdd1 fdd0\u`: false} {
+		unittest.Equal(t, body, hasTag([]byte(body)), want)
+	}
+}
+
+func TestPromptsOfEveryShapeAreRead(t *testing.T) {
+	detokenize := func(_ context.Context, _, _ string, body []byte) ([]byte, error) {
+		return []byte(`{"content":"` + strings.Trim(string(body), `{"tokens:}`) + `"}`), nil
+	}
+	for body, want := range map[string]string{
+		`{"prompt":"a"}`:                          "a",
+		`{"prompt":[1, 2,"a",3]}`:                 "[1,2]a[3]",
+		`{"input":["a",[1],["b",2]]}`:             "a|[1]|b[2]",
+		`{"prompt":[{"prompt_\u0073tring":"a"}]}`: "a",
+		`{"prompt":[true,[],{}],"content":7}`:     "",
+	} {
+		parsed, _ := parseObject([]byte(body))
+		texts, err := findPrompts(parsed).texts(t.Context(), detokenize)
+		unittest.Contains(t, body, err, "")
+		unittest.Equal(t, body, strings.Join(texts, "|"), want)
+	}
+}
