@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
 	"slices"
 
 	"github.com/gpupool/gpupool/client/apitype"
@@ -13,6 +14,7 @@ import (
 	"github.com/gpupool/gpupool/internal/models/engine"
 	"github.com/gpupool/gpupool/internal/models/modelfile"
 	"github.com/gpupool/gpupool/internal/models/openai"
+	"github.com/gpupool/gpupool/internal/server/auth"
 )
 
 // applyScopes keeps the callers of an engine that ignores a salt apart, unless the model shares its cache on purpose.
@@ -82,8 +84,10 @@ func (s *Serving) amendScopes(ctx context.Context, model string, edit func(endpo
 	return nil
 }
 
-// adminKey is the Caller.Key of the server's own admin token.
-const adminKey = "admin"
+// isAdminKey reports whether a Caller.Key is that of the admin token, of root or of the server's own user.
+func isAdminKey(key string) bool {
+	return key == "admin" || key == auth.OwnerOf(0) || key == auth.OwnerOf(uint32(os.Geteuid())) //nolint:gosec // It is a UID.
+}
 
 // byTenant converts a record of data format 14, or an empty one, at the first call since. past has the earlier callers.
 func byTenant(old endpoint.Scopes, past []openai.Caller, c openai.Caller, hasDiskCache bool) endpoint.Scopes {
@@ -92,7 +96,7 @@ func byTenant(old endpoint.Scopes, past []openai.Caller, c openai.Caller, hasDis
 	}
 	var tenants []string
 	for _, p := range past {
-		p.AllModels = p.Key == adminKey || c.AllModels && p.Key == c.Key
+		p.AllModels = isAdminKey(p.Key) || c.AllModels && p.Key == c.Key
 		if !slices.Contains(tenants, p.TenantScope()) {
 			tenants = append(tenants, p.TenantScope())
 		}
