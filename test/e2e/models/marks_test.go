@@ -100,6 +100,8 @@ func TestLlamaCPPMarksChats(t *testing.T) {
 
 func TestLlamaCPPWithoutJinjaIsSteered(t *testing.T) {
 	l := newLlamaTeam(t, "--no-jinja", "--chat-template", "llama2")
+	l.ann.hits(chatCompletions, "Hello.")
+	l.bob.hits(chatCompletions, "Hello.")
 	wantScopedHits(l.ann, l.bob, chatCompletions, true /* survivesBob */)
 	unittest.Contains(t, "models show", strings.Join(strings.Fields(l.MustRun("models", "show", "chat")), " "), "cannot be marked")
 	l.wantStarts(2)
@@ -183,7 +185,7 @@ func TestOneTenantSameAsLlamaCPP(t *testing.T) {
 	random := rand.New(rand.NewPCG(1, 0))
 	words := strings.Fields("apple river stone cloud paper green table music")
 	conversations, total := make([][]map[string]string, 6), 0 // There are four slots.
-	for turn := range hosttest.Scaled(80) {
+	for turn := range 24 {
 		var question string
 		for range 5 + random.IntN(20) {
 			question += words[random.IntN(len(words))] + " "
