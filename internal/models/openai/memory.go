@@ -99,7 +99,7 @@ func (x *exchange) spill() (err error) {
 	}
 	kept, _ := parseObject([]byte("{}"))
 	names := []string{"model", "lora", "lora_path", "lora_id", "stream_options", "store", "cache_salt", "rid", "request_id", "id_slot"}
-	if x.base().MarksChats {
+	if x.slotRequest.Size > 0 { // It is for llama.cpp.
 		names = append(names, "chat_template_kwargs", "n_cache_reuse", "cache_prompt")
 	}
 	for _, name := range names {

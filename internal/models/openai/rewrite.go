@@ -115,7 +115,9 @@ func (x *exchange) rewrite(e endpoint.Engine, list *listing) (payload, error) {
 		if x.slotRequest.DeclinesReuse {
 			body.fields["cache_prompt"] = json.RawMessage("false")
 		}
-		x.addMark(body, e)
+		if kind.Isolation.NoRAMCache != "" {
+			x.addMark(body, e)
+		}
 		if n := x.limit(); n > 0 {
 			body.fields[x.limitField()] = json.RawMessage(strconv.Itoa(n))
 		}

@@ -12,6 +12,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/models/endpoint"
 	"github.com/gpupool/gpupool/internal/models/engine"
+	"github.com/gpupool/gpupool/internal/models/slots"
 )
 
 // Callers share an engine's prefix cache only within their scope. Otherwise one could confirm a guess of another's prompt,
@@ -120,6 +121,9 @@ func (x *exchange) isolate(body object, rules engine.Isolation) {
 // describeCall sets x.caller.Call, before the body is spilled. It tags an operator's text if that is needed.
 func (x *exchange) describeCall() {
 	q, m, c := &x.req, x.base(), &x.caller
+	if x.slotRequest = (slots.Request{}); m.MarksChats {
+		x.describeSlotRequest()
+	}
 	if c.Call = (endpoint.Call{}); !readsPrompt(x.path) {
 		return
 	}
@@ -132,7 +136,6 @@ func (x *exchange) describeCall() {
 	} else {
 		c.Call.HasTag = hasTag(q.raw)
 	}
-	x.describeSlotRequest()
 }
 
 // enterScope has the request's Call stored with a model whose engines ignore a salt, before any of them gets its prompt.

@@ -43,10 +43,12 @@ func (rm *resolvedModel) applyScopes() {
 // addScope implements openai.Gateway.AddScope. The record reaches the journal before the prompt reaches an engine, so the
 // next server knows whose prompts the engines that it adopts may hold.
 func (s *Serving) addScope(ctx context.Context, model string, c openai.Caller) error {
-	m := s.resolver.propose(nil, s.store.all()).models[model]
-	if m == nil {
+	resolved := s.resolver.propose(nil, s.store.all()).models[model]
+	if resolved == nil {
 		return nil
 	}
+	m := resolved.Model
+	m.TracksScopes = true // The gateway has seen that, although its files may be unreadable by now.
 	return s.amendScopes(ctx, model, func(record endpoint.Scopes) endpoint.Scopes {
 		switch {
 		case record.Epoch > 0:
