@@ -86,4 +86,9 @@ func TestPromptsOfEveryShapeAreRead(t *testing.T) {
 		unittest.Contains(t, body, err, "")
 		unittest.Equal(t, body, strings.Join(texts, "|"), want)
 	}
+	for _, prompt := range []string{`[-4294967291]`, `[4294967301]`, `[1,5.0]`, `[1,5e0]`, `[1,true]`, `[[1,null]]`} { // llama.cpp reads some as 5.
+		parsed, _ := parseObject([]byte(`{"prompt":` + prompt + `}`))
+		_, err := findPrompts(parsed).texts(t.Context(), detokenize)
+		unittest.Contains(t, prompt, err, "expected strings and token IDs")
+	}
 }

@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/gpupool/gpupool/internal/models/engine"
@@ -54,7 +55,7 @@ func findPrompts(body object) (p rawPrompts) {
 		case value[0] == '{':
 			o, _ := parseObject(value) // Likewise.
 			add(o.fields["prompt_string"], depth+1)
-		case slices.ContainsFunc(slices.Collect(skimElements(value)), isToken):
+		case slices.ContainsFunc(slices.Collect(skimElements(value)), isNumber):
 			p.all, size = append(p.all, bytes.Clone(value)), size+len(value)
 		default:
 			for element := range skimElements(value) {
@@ -68,10 +69,16 @@ func findPrompts(body object) (p rawPrompts) {
 	return p
 }
 
-func isToken(value []byte) bool { return '0' <= value[0] && value[0] <= '9' }
+func isNumber(value []byte) bool { return value[0] == '-' || '0' <= value[0] && value[0] <= '9' }
 
-// texts returns the text of each prompt.
-func (p rawPrompts) texts(ctx context.Context, control engine.LlamaSlots) (texts []string, _ error) {
+// isToken is strict, because the engine cuts any number to 32 bits in a prompt, but not in /detokenize.
+func isToken(value []byte) bool {
+	_, err := strconv.ParseUint(string(value), 10, 31)
+	return err == nil
+}
+
+// texts returns the text of each prompt. It refuses one that it cannot read.
+func (p rawPrompts) texts(ctx context.Context, control engine.LlamaSlots) (texts []string, err error) {
 	const maxCalls = 1024
 	if p.isTooLarge {
 		return nil, errTooManyPrompts
@@ -84,18 +91,14 @@ func (p rawPrompts) texts(ctx context.Context, control engine.LlamaSlots) (texts
 		}
 		var whole strings.Builder
 		for len(pieces) > 0 {
-			var tokens []json.RawMessage
-			for ; len(pieces) > 0 && isToken(pieces[0]); pieces = pieces[1:] {
-				tokens = append(tokens, pieces[0])
+			if isToken(pieces[0]) {
+				calls++
+			}
+			if calls > maxCalls {
+				return nil, errTooManyPrompts
 			}
 			var text string
-			var err error
-			if tokens == nil {
-				_ = json.Unmarshal(pieces[0], &text) // The engine refuses any other type.
-				pieces = pieces[1:]
-			} else if calls++; calls > maxCalls {
-				return nil, errTooManyPrompts
-			} else if text, err = control.Detokenize(ctx, tokens); errors.Is(err, errEngineLost) { // It refuses unknown tokens anyway.
+			if text, pieces, err = nextText(ctx, control, pieces); err != nil {
 				return nil, err
 			}
 			whole.WriteString(text)
@@ -103,4 +106,22 @@ func (p rawPrompts) texts(ctx context.Context, control engine.LlamaSlots) (texts
 		texts = append(texts, whole.String())
 	}
 	return texts, nil
+}
+
+// nextText reads a string, or a run of tokens, from the pieces of a prompt.
+func nextText(ctx context.Context, control engine.LlamaSlots, pieces [][]byte) (text string, rest [][]byte, err error) {
+	var tokens []json.RawMessage
+	for ; len(pieces) > 0 && isToken(pieces[0]); pieces = pieces[1:] {
+		tokens = append(tokens, pieces[0])
+	}
+	if tokens == nil {
+		if pieces[0][0] != '"' || json.Unmarshal(pieces[0], &text) != nil {
+			return "", nil, invalid("expected strings and token IDs in a prompt, got %s", truncate(string(pieces[0])))
+		}
+		return text, pieces[1:], nil
+	}
+	if text, err = control.Detokenize(ctx, tokens); err != nil && !errors.Is(err, errEngineLost) {
+		err = invalid("expected token IDs of this model in a prompt, but its engine cannot read them: %s", truncate(err.Error()))
+	}
+	return text, pieces, err
 }
