@@ -115,7 +115,7 @@ func (m *Model) usesCache(s Scopes, c Call) bool {
 
 // unmarkedOwner is the one tenant whose unmarked calls a marked engine may get, or "" if there is none yet.
 func (m *Model) unmarkedOwner(s Scopes) string {
-	if m.HasDiskCache { // It has the prompts of the bare engine, whose chats had no marks either.
+	if m.SharesDiskCache { // It has the prompts of the bare engine, whose chats had no marks either.
 		return cmp.Or(s.First, Operators)
 	}
 	return s.Unmarked
@@ -138,7 +138,7 @@ func (m *Model) Recorded(s Scopes, c Call) Scopes {
 		return s
 	}
 	// Operators have had the model to themselves, without tags. A new engine has none of their prompts.
-	if s.First == Operators && c.Tenant != Operators && !s.Several && !m.HasDiskCache {
+	if s.First == Operators && c.Tenant != Operators && !s.Several && !m.SharesDiskCache {
 		s = s.Cleared()
 	}
 	if s.imitates(c) {

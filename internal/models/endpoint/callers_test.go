@@ -33,7 +33,7 @@ func TestNoTenantMeetsAnothersPrompt(t *testing.T) {
 		random := rand.New(rand.NewPCG(seed, 0))
 		hasDisk, record, disk := random.IntN(4) == 0, Scopes{}, []cachedPrompt{}
 		resolve := func() *Model {
-			m := &Model{Launch: "id", Scopes: record, TracksScopes: true, MarksChats: true, HasDiskCache: hasDisk}
+			m := &Model{Launch: "id", Scopes: record, TracksScopes: true, MarksChats: true, SharesDiskCache: hasDisk}
 			m.Separate(kind)
 			return m
 		}

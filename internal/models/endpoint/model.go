@@ -61,13 +61,13 @@ type Model struct {
 	Wrapped         bool   // its worker must reach into a container or a script
 	LoRA            engine.LoRA
 
-	Scopes        Scopes
-	TracksScopes  bool // its engines ignore a salt, so Scopes decides how they run
-	MarksChats    bool // they are llama.cpp's, whose scopes are tenants
-	SharesCache   bool // its definition says that all callers share their cache
-	CachesPooling bool // see engine.Kind.CachesPooling
-	NeverPools    bool // see engine.Kind.NeverPools
-	HasDiskCache  bool // see engine.HasDiskCache
+	Scopes          Scopes
+	TracksScopes    bool // its engines ignore a salt, so Scopes decides how they run
+	MarksChats      bool // they are llama.cpp's, whose scopes are tenants
+	SharesCache     bool // its definition says that all callers share their cache
+	CachesPooling   bool // see engine.Kind.CachesPooling
+	NeverPools      bool // see engine.Kind.NeverPools
+	SharesDiskCache bool // see engine.SharesDiskCache
 
 	Media       engine.MediaRules // of its command
 	OwnAdapters []engine.Adapter  // that its command loads

@@ -71,13 +71,12 @@ func (k Kind) NeverPools(command, env []string) bool {
 	return k.EmbeddingEnv(command, env, modelfile.Info{}) != nil && k.EmbeddingEnv([]string{k.Program}, env, modelfile.Info{}) != nil
 }
 
-// HasDiskCache reports whether a command has llama.cpp keep prompts on disk, where they outlive its engines.
-func HasDiskCache(command, env []string) bool {
-	const variable = "LLAMA_ARG_CACHE_DISK"
-	isSet := func(word string) bool {
-		return strings.Contains(word, "--cache-disk") || strings.Contains(word, variable+"=") // A word may be a script.
-	}
-	return slices.ContainsFunc(command, isSet) || program.Getenv(env, variable) != ""
+// SharesDiskCache reports whether all launches of a command keep llama.cpp's prompts in one directory. That is so inside
+// sh -c, where gpupool cannot give each its own.
+func SharesDiskCache(command []string) bool {
+	return slices.ContainsFunc(WithoutScriptCall(command), func(word string) bool {
+		return strings.Contains(word, " ") && containsAny(word, "--cache-disk", "-cdisk", "LLAMA_ARG_CACHE_DISK=")
+	})
 }
 
 // MediaRules is what a command says of the media that requests may name.

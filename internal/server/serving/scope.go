@@ -34,7 +34,7 @@ func (rm *resolvedModel) applyScopes() {
 		return
 	}
 	rm.NeverPools = rm.kind.NeverPools(rm.Command, rm.Env)
-	rm.HasDiskCache = engine.HasDiskCache(rm.Command, rm.Env)
+	rm.SharesDiskCache = engine.SharesDiskCache(rm.Command)
 	if rm.SharesCache = rm.DecidesCacheSalt() || rm.kind.SharesRAMCache(rm.Command, rm.Env); !rm.SharesCache {
 		rm.Separate(rm.kind)
 	}
@@ -53,7 +53,7 @@ func (s *Serving) addScope(ctx context.Context, model string, c openai.Caller) e
 		switch {
 		case record.Epoch > 0:
 		case m.MarksChats && !record.ByTenant:
-			record = byTenant(record, s.pastCallers(model, c), c, m.HasDiskCache)
+			record = byTenant(record, s.pastCallers(model, c), c, m.SharesDiskCache)
 		case record.IsEmpty():
 			record.Several = slices.ContainsFunc(s.pastCallers(model, c), func(past openai.Caller) bool { return past.CacheScope() != c.CacheScope() })
 		}
@@ -92,7 +92,7 @@ func isAdminKey(key string) bool {
 }
 
 // byTenant converts a record of data format 14, or an empty one, at the first call since. past has the earlier callers.
-func byTenant(old endpoint.Scopes, past []openai.Caller, c openai.Caller, hasDiskCache bool) endpoint.Scopes {
+func byTenant(old endpoint.Scopes, past []openai.Caller, c openai.Caller, sharesDiskCache bool) endpoint.Scopes {
 	if old.First != "" && !old.Several {
 		past = []openai.Caller{parseScope(old.First)}
 	}
@@ -110,7 +110,7 @@ func byTenant(old endpoint.Scopes, past []openai.Caller, c openai.Caller, hasDis
 		for _, only := range tenants {
 			s.First = only
 		}
-	case isOfOneTenant && !hasDiskCache:
+	case isOfOneTenant && !sharesDiskCache:
 		s = s.Cleared()
 	default:
 		s.Several = true
@@ -143,12 +143,12 @@ func (s *Serving) pastCallers(model string, c openai.Caller) (all []openai.Calle
 }
 
 // narrowedScopes returns the record with which a model is stored. It is cleared if callers may have lost their access, so
-// that those who remain do not pay for them. A cache on disk would still have their prompts.
+// that those who remain do not pay for them. A directory that all launches share would still have their prompts.
 func narrowedScopes(old, def *catalog.Model) endpoint.Scopes {
 	s := def.Scopes
 	isRemoved := func(tenant string) bool { return !slices.Contains(def.Tenants, tenant) }
 	narrows := old != nil && len(def.Tenants) > 0 && (len(old.Tenants) == 0 || slices.ContainsFunc(old.Tenants, isRemoved))
-	if !narrows || engine.HasDiskCache(def.WithCommand().Command, def.Env) {
+	if !narrows || engine.SharesDiskCache(def.WithCommand().Command) {
 		return s
 	}
 	if first := parseScope(s.First).Tenant; !s.Several && (first == "" || !isRemoved(first)) {

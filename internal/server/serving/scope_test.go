@@ -28,6 +28,7 @@ func TestLaunchFollowsTheTenants(t *testing.T) {
 	const firstKey, several = `{"first":"\"default\" 0 \"1\""}`, `{"first":"\"default\" 0 \"1\"","several":true}`
 	for what, c := range map[string]struct {
 		flags, env     string
+		script         string // replaces the command
 		params         map[string]any
 		stored, before string // the record and the callers of data format 14
 		steps          string // NAME chats, NAME! completes, and for=NAME narrows the model
@@ -38,14 +39,14 @@ func TestLaunchFollowsTheTenants(t *testing.T) {
 		"two tenants":                    {steps: "ann bob", want: "-marked"},
 		"one of them completes":          {steps: "ann bob! ann", want: "-marked"},
 		"both complete":                  {steps: "ann! bob!", want: "-separate"},
-		"the second reads a disk":        {flags: "--cache-disk /d", steps: "ann bob!", want: "-separate"},
+		"the second reads a disk":        {script: "llama-server --cache-disk /d", steps: "ann bob!", want: "-separate"},
 		"a reused name":                  {steps: "ann newAnn", want: "-marked"},
 		"an admin alone":                 {before: "admin", steps: "admin admin!"},
 		"a tenant after an admin":        {steps: "admin ann", want: "-1"},
 		"narrowed":                       {steps: "ann! bob! for=bob bob", want: "-1"},
 		"narrowed to its one tenant":     {steps: "ann for=ann ann"},
 		"narrowed to another":            {steps: "ann for=bob bob", want: "-1"},
-		"narrowed, with a disk":          {flags: "--cache-disk /d", steps: "ann for=bob bob", want: "-marked"},
+		"narrowed, with a disk":          {script: "llama-server --cache-disk /d", steps: "ann for=bob bob", want: "-marked"},
 		"the same after an upgrade":      {before: "ann", steps: "ann"},
 		"another after an upgrade":       {before: "ann", steps: "bob", want: "-marked"},
 		"a colleague after an upgrade":   {stored: firstKey, before: "key1", steps: "key2"},
@@ -61,6 +62,9 @@ func TestLaunchFollowsTheTenants(t *testing.T) {
 		o := host(t)
 		s := New(o)
 		spec := apitype.ModelSpec{Name: "m", GPUs: "1", Command: strings.Fields("llama-server " + c.flags), Env: strings.Fields(c.env), SetParams: c.params}
+		if c.script != "" {
+			spec.Engine, spec.Command = "llama.cpp", []string{"sh", "-c", c.script}
+		}
 		def := newStored(spec, nil, nil)
 		must(t, json.Unmarshal([]byte(cmp.Or(c.stored, "{}")), &def.Scopes))
 		must(t, s.store.save(t.Context(), def))
