@@ -89,7 +89,7 @@ var cachingRoutes = []string{"/v1/chat/completions", "/v1/completions", "/v1/res
 func loggedStarts(t *testing.T, s *harness.Server, atLeast int, command ...string) (starts int) {
 	t.Helper()
 	harness.Until(t.Context(), t, fmt.Sprint("the log has start ", atLeast), func() bool {
-		starts = strings.Count(s.MustRun(command...), "server is listening")
+		starts = strings.Count(s.MustRun(command...), "listening on http")
 		return starts >= atLeast
 	})
 	return starts
