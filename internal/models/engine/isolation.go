@@ -2,6 +2,8 @@ package engine
 
 import (
 	"cmp"
+	"slices"
+	"strings"
 
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/models/modelfile"
@@ -62,6 +64,19 @@ func (k Kind) SharesRAMCache(command, env []string) bool {
 	const variable = "LLAMA_ARG_CACHE_RAM"
 	size = cmp.Or(size, program.Getenv(inner, variable), program.Getenv(env, variable)) // A container gets the model's variables too.
 	return size != "" && size != "0"
+}
+
+// NeverPools reports whether a command of llama.cpp refuses embeddings and scores, as it does unless it is started for them.
+func (k Kind) NeverPools(command, env []string) bool {
+	return k.EmbeddingEnv(command, env, modelfile.Info{}) != nil && k.EmbeddingEnv([]string{k.Program}, env, modelfile.Info{}) != nil
+}
+
+// SharesDiskCache reports whether all launches of a command keep llama.cpp's prompts in one directory. That is so inside
+// sh -c, where gpupool cannot give each its own.
+func SharesDiskCache(command []string) bool {
+	return slices.ContainsFunc(WithoutScriptCall(command), func(word string) bool {
+		return strings.Contains(word, " ") && containsAny(word, "--cache-disk", "-cdisk", "LLAMA_ARG_CACHE_DISK=")
+	})
 }
 
 // MediaRules is what a command says of the media that requests may name.
