@@ -322,7 +322,7 @@ func (rm *resolvedModel) estimate(gpu device) cost.Model {
 	m.MaxKVMiB = rm.learnedMemory.MaxKVMiB
 	m.KVDemandTokens = rm.learnedMemory.KVDemandTokens
 	switch {
-	case rm.stored.GPUs == "": // The user declared no size.
+	case rm.stored.GPUs == "" || rm.hasNoGPU(): // The user declared no size.
 	case request.Milli > 0: // a fraction, in thousandths of a GPU
 		m.DeclaredShare = float64(request.Milli) / 1000
 	case request.GPUs == 0 && request.GPUMemMiB > 0: // an amount of GPU memory
