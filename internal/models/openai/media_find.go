@@ -189,7 +189,7 @@ func (f *mediaFinder) parts(value []byte, depth int) {
 			f.media(field, family, asDataURL, depth+1)
 		case name == "content" || name == "output":
 			f.parts(field, depth+1)
-		case name == "source":
+		case name == "source" && (strings.Contains(f.x.path, "/messages") || isImage(value)): // Elsewhere it is the client's metadata.
 			f.source(field, isText(value), depth+1)
 		case name == "uuid" && string(field) != "null" && f.x.kind().Isolation.TrustsMediaUUID:
 			f.add(field, mediaEdit{text: f.x.scoped(field)})
@@ -207,6 +207,16 @@ func isText(block []byte) (is bool) {
 		}
 	}
 	return is
+}
+
+// isImage reports whether a block is one of Anthropic's pictures, by any duplicate of its type.
+func isImage(block []byte) bool {
+	for name, field := range members(block) {
+		if name == "type" && unquote(field) == "image" {
+			return true
+		}
+	}
+	return false
 }
 
 // source searches the source of one of Anthropic's blocks. No engine fetches the URL of a text or a document.

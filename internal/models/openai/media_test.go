@@ -109,6 +109,22 @@ func TestFormsOfMedia(t *testing.T) {
 	}
 }
 
+func TestSourceIsMetadataOutsideAnthropicsAPI(t *testing.T) {
+	g, _, internal := mediaServers(t, "command", engine.MediaRules{})
+	item := `{"text":"a","source":{"title":"Handbook","url":"` + internal + `"}}`
+	for route, body := range map[string]string{
+		"v1/rerank":           `{"query":"a","documents":[` + item + `]}`,
+		"v1/embeddings":       `{"input":[` + item + `]}`,
+		"v1/chat/completions": `{"messages":[{"content":[` + item + `]}]}`,
+	} {
+		got, err := sent(t, g, Caller{}, "m/"+route, body)
+		unittest.Contains(t, route, err, "")
+		unittest.Equal(t, route, got, body)
+		_, err = sent(t, g, Caller{}, "m/"+route, strings.Replace(body, `"text":"a"`, `"type":"image"`, 1))
+		unittest.Contains(t, route+" with a picture", err, "media_hosts")
+	}
+}
+
 // Chat front ends and agent frameworks keep their own records in messages.
 func TestFieldsThatNoEngineReadsAreNoMedia(t *testing.T) {
 	g := gatewayOf(t, ofKind("llama.cpp"))
