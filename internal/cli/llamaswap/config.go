@@ -212,6 +212,10 @@ func advice(key string, known []string) string {
 		return "not supported: point a name at another model with models set --alias"
 	case "matrix":
 		return colocationAdvice
+	case "capacities":
+		return "not needed: each engine's memory is measured; reserve more for it with models set --gpus"
+	case "evict_cost":
+		return "not imported: start times are measured; keep a model loaded with models set --pinned"
 	case "startPort":
 		return "not needed: each engine gets a free port"
 	case "includeAliasesInList":

@@ -308,3 +308,30 @@ selectors:
 		t.Errorf("got %q with the notes\n%s", got, notesOf(c))
 	}
 }
+
+func TestCapacityRouterAndFit(t *testing.T) {
+	c, err := Parse("f.yaml", []byte(`
+models:
+  big: {cmd: "x ${PORT}", capacities: {gpu0: 20000}, evict_cost: 10}
+  small: {cmd: "x ${PORT}", capacities: {gpu0: 4000}}
+selectors:
+  any: {strategy: fit, targets: [big, small], settings: {no_evict: true}}
+routing:
+  router:
+    use: capacity
+    settings:
+      capacity: {pools: {gpu0: 24000}}
+      groups: {leftover: {members: [big, small], swap: true}}
+`), options("/nowhere"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	var got []string
+	for _, m := range c.Models {
+		got = append(got, fmt.Sprint(m.Spec.Name, m.Spec.Aliases, m.Spec.Targets, m.Spec.Unloads))
+	}
+	want, notes := []string{"big[] [] []", "small[] [] []", "any[] [big small] []"}, notesOf(c)
+	if !slices.Equal(got, want) || !strings.Contains(notes, "no_evict") || strings.Contains(notes, "unknown") || strings.Contains(notes, "as in llama-swap") {
+		t.Errorf("got %q with the notes\n%s", got, notes)
+	}
+}

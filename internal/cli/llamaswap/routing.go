@@ -29,7 +29,7 @@ func (s section) convertRouting(root *input.Node) error {
 				"loaded by the import, not at each start of the server; keep a model loaded with models set --pinned")
 		}
 	}
-	if router == "matrix" { // This router decides which models run together, in place of groups.
+	if router == "matrix" || router == "capacity" { // These decide which models run together, and ignore any groups.
 		s.note("routing.router", colocationAdvice)
 		return nil
 	}

@@ -49,6 +49,8 @@ func (s section) convertSelectors(selectors *input.Node) error {
 func (s section) addSelector(setting string, spec apitype.ModelSpec, strategy string, named []string) {
 	difference := map[string]string{
 		"warm": "it takes the first target that can answer within --patience of the quickest, and loads a better one again later",
+		"fit": "it chooses by the expected wait, not by evict_cost, never refuses a request as no_evict does, " +
+			"and loads a better target again once the models in its way are idle",
 		"spillover": "it moves on once a target's queue takes longer than --patience, not at a count of requests; " +
 			"set that count with --parallel on each target",
 	}[strategy]
