@@ -116,8 +116,8 @@ type server struct {
 	tenantMu sync.Mutex
 }
 
-// New returns the API's handler. It serves /v1, /openapi.json, /openapi.yaml, /metrics and /healthz. Event streams
-// and long polls end when the event loop stops.
+// New returns the API's handler. It serves /v1, /openapi.json, /openapi.yaml, /metrics, /healthz and /health. Event
+// streams and long polls end when the event loop stops.
 func New(cfg Config) http.Handler {
 	if cfg.KeyUse == nil {
 		cfg.KeyUse = keyuse.Open("", cfg.Log)
@@ -152,6 +152,7 @@ func New(cfg Config) http.Handler {
 	s.serveStatic(mux, "/openapi.json", "application/openapi+json", func() ([]byte, error) { return json.Marshal(s.api.OpenAPI()) })
 	s.serveStatic(mux, "/openapi.yaml", "application/openapi+yaml", s.api.OpenAPI().YAML)
 	s.serveStatic(mux, "/healthz", "text/plain; charset=utf-8", func() ([]byte, error) { return []byte("ok\n"), nil })
+	s.serveStatic(mux, "/health", "text/plain; charset=utf-8", func() ([]byte, error) { return []byte("OK"), nil }) // as in llama-swap
 	mux.Handle("GET /metrics", authn.authorizeMetrics(cfg.Metrics))
 	return s.recordRequests(authn.authenticate(compress(route(mux))))
 }
