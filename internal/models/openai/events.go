@@ -3,7 +3,9 @@ package openai
 import (
 	"bytes"
 	"cmp"
+	"crypto/rand"
 	"encoding/json"
+	"fmt"
 	"strings"
 )
 
@@ -32,6 +34,7 @@ type eventFilter struct {
 	finishedTokens int // tokens of the choices that have ended, which llama.cpp reports one by one
 
 	awaitsEvent bool // the stream must have an event, and has had none
+	hasBegun    bool // it has had an event that Anthropic's SDKs act on
 	expectsEnd  bool // the stream is of an API that marks its end
 	ended       bool // a final event has been seen
 }
@@ -169,7 +172,9 @@ func (f *eventFilter) filterLine(out, line []byte) []byte {
 		f.pos = afterData
 		return f.exchange.rename.appendRenamed(out, line)
 	case bytes.HasPrefix(line, []byte("event:")):
-		f.ended = f.ended || string(bytes.TrimSpace(text[len("event:"):])) == "error"
+		name := bytes.TrimSpace(text[len("event:"):])
+		f.ended = f.ended || string(name) == "error"
+		out = f.appendMissingStart(out, name)
 		// An event's name may come before or after its data. The positions are ordered, so this advances betweenEvents
 		// to beforeData, and leaves afterData as it is.
 		f.pos = max(f.pos, beforeData)
@@ -177,6 +182,22 @@ func (f *eventFilter) filterLine(out, line []byte) []byte {
 		f.noteOtherLine(line)
 	}
 	return append(out, line...)
+}
+
+// appendMissingStart is called before an event's name. Anthropic's SDKs fail without message_start, which llama.cpp omits if
+// its first token is only a part of a character. The stream then has no count of its prompt, so this one is an estimate.
+func (f *eventFilter) appendMissingStart(out, name []byte) []byte {
+	x := f.exchange
+	if f.hasBegun || x.client.dialect != anthropic || string(name) == "ping" {
+		return out
+	}
+	f.hasBegun = true
+	if f.pos != betweenEvents || string(name) != "content_block_start" && string(name) != "message_delta" {
+		return out
+	}
+	return fmt.Appendf(out, "event: message_start\n"+`data: {"type":"message_start","message":{"id":"msg_%s","type":"message",`+
+		`"role":"assistant","content":[],"model":%s,"stop_reason":null,"stop_sequence":null,`+
+		`"usage":{"input_tokens":%d,"output_tokens":0}}}`+"\n\n", rand.Text(), jsonString(cmp.Or(x.req.model, x.model.Name)), x.promptEstimate)
 }
 
 // finish reports whether the stream was complete. If so, it also appends the line that was held back.
@@ -295,8 +316,8 @@ func (f *eventFilter) observe(data []byte) bool {
 // close-delimited, because otherwise HTTP's own framing reveals a crash.
 func (f *eventFilter) trackEnd(e *streamEvent) {
 	switch e.Type {
-	case "message_start", "content_block_start": // llama.cpp omits the former if its first token is part of a character.
-		f.expectsEnd = true
+	case "message_start", "content_block_start": // See appendMissingStart.
+		f.hasBegun, f.expectsEnd = true, true
 	case "response.created":
 		f.expectsEnd = f.closeDelimited
 	case "message_stop", "response.completed", "response.incomplete", "response.failed":

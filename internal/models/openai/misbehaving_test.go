@@ -209,3 +209,31 @@ func TestAnswerThatEndsTooEarly(t *testing.T) {
 		unittest.Equal(t, fmt.Sprintf("%.40q", c), outcome, c[3])
 	}
 }
+
+// The events are those of to_json_anthropic in llama.cpp's tools/server/server-task.cpp.
+func TestMissingMessageStartIsAdded(t *testing.T) {
+	stream := func(names ...string) (text string) {
+		for _, name := range names {
+			text += fmt.Sprintf("event: %s\ndata: {\"type\":%[1]q}\n\n", name)
+		}
+		return text
+	}
+	relay := func(text string) string {
+		body := iotest.OneByteReader(strings.NewReader(text))
+		got := relayTo(t, gatewayOf(t, ofKind("llama.cpp")), "", "/v1/messages", engineResponse(http.StatusOK, "text/event-stream", body))
+		unittest.Contains(t, "relay", got.err, "")
+		return got.body
+	}
+	end := stream("message_delta", "message_stop")
+	for _, text := range []string{stream("content_block_start", "content_block_delta", "content_block_stop") + end, end} {
+		added, rest, _ := strings.Cut(relay(text), "\n\n")
+		unittest.Equal(t, "the engine's events", rest, text)
+		var start struct{ Message struct{ Model, Role string } }
+		unittest.Contains(t, added, json.Unmarshal([]byte(strings.TrimPrefix(added, "event: message_start\ndata: ")), &start), "")
+		unittest.Equal(t, added, fmt.Sprint(start.Message), "{m assistant}")
+
+		whole := stream("ping", "message_start") + text
+		unittest.Equal(t, "a whole stream", relay(whole), whole)
+	}
+	unittest.Equal(t, "an error", relay(stream("error")), stream("error"))
+}
