@@ -36,8 +36,8 @@ type Selection struct {
 // Choice is the target that a request has now.
 type Choice struct {
 	Target
-	IsFirst bool // among the selector's targets that the tenant may use; a model of its split goes before that
-	IsLast  bool // no other is left to try
+	IsFirst bool     // among the selector's targets that the tenant may use; a model of its split goes before that
+	Others  []string // that are left to try
 	Skipped []selector.Skip
 }
 
@@ -68,11 +68,12 @@ func (t *Ticket) Select(s Selection) { t.selection = &selection{Selection: s} }
 // Choice returns the request's present target, or nil if none has been chosen yet.
 func (t *Ticket) Choice() *Choice { return t.selection.choice.Load() }
 
-// PassOver reports that the present target has failed the request. The next WaitForEngine chooses among the others.
-func (t *Ticket) PassOver(reason string) {
+// PassOver reports that the present target has failed the request, as would those in ruledOut. The next WaitForEngine
+// chooses among the others.
+func (t *Ticket) PassOver(reason string, ruledOut ...string) {
 	t.e.runInLoop(func() {
 		s := t.selection
-		s.tried, s.failure = append(s.tried, t.Choice().Name), reason
+		s.tried, s.failure = append(append(s.tried, t.Choice().Name), ruledOut...), reason
 		t.withdraw()
 	})
 }
@@ -146,7 +147,8 @@ func (t *Ticket) setTarget(name string, r selector.Request, skipped []selector.S
 	if m == nil {
 		return false
 	}
-	next := &Choice{Target: Target{name, m}, IsFirst: name == s.firstModel, IsLast: len(r.Order) == 1, Skipped: skipped}
+	others := slices.DeleteFunc(slices.Clone(r.Order), func(other string) bool { return other == name })
+	next := &Choice{Target: Target{name, m}, IsFirst: name == s.firstModel, Others: others, Skipped: skipped}
 	if before := t.Choice(); before != nil { // Each target is listed once, with its latest reason.
 		isOutdated := func(old selector.Skip) bool {
 			return old.Target == name || slices.ContainsFunc(skipped, func(x selector.Skip) bool { return x.Target == old.Target })

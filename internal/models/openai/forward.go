@@ -93,7 +93,7 @@ func (x *exchange) handleResponse(ctx context.Context, e endpoint.Engine, resp *
 	}
 	isLoading := resp.StatusCode == http.StatusServiceUnavailable && x.model.Health == "none" // Nothing has said that it is ready.
 	hasPeer := engine.IsFault(resp.StatusCode) && !isLoading && x.reportFailure(ctx, e, "status "+strconv.Itoa(resp.StatusCode))
-	if failure := x.holdBack(resp); failure != nil {
+	if failure := x.holdBack(ctx, e, resp); failure != nil {
 		return failure
 	}
 	if hasPeer && x.deliveries == 1 && x.mayReplay() {

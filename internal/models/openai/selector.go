@@ -1,9 +1,9 @@
 package openai
 
 import (
+	"cmp"
 	"context"
 	"errors"
-	"io"
 	"math/rand/v2"
 	"net/http"
 	"path"
@@ -14,6 +14,7 @@ import (
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/endpoint"
+	"github.com/gpupool/gpupool/internal/models/engine"
 	"github.com/gpupool/gpupool/internal/models/selector"
 )
 
@@ -43,7 +44,7 @@ func (x *exchange) mayReplay() bool {
 		return true
 	}
 	c := x.ticket.Choice()
-	return c.IsLast && len(c.Skipped) == 0
+	return len(c.Others) == 0 && len(c.Skipped) == 0
 }
 
 // selectorServes reports whether any of several models can answer on a path. Vectors, scores and token IDs mean something
@@ -193,22 +194,46 @@ func skipReason(e *Error) string {
 }
 
 // isFinal reports whether a client gets its present target's error.
-func isFinal(c *endpoint.Choice, reason string) bool {
-	return reason == "" || c.IsFirst && (c.IsLast || reason == selector.Rejected)
+func (x *exchange) isFinal(reason string, e *Error) bool {
+	c := x.ticket.Choice()
+	isMistake := reason == selector.Rejected && e.Code != codeContextLength
+	return reason == "" || c.IsFirst && (isMistake || len(x.ruledOut(e)) == len(c.Others))
+}
+
+// ruledOut returns the other targets that would fail the request as the present one has: those whose context is no longer.
+func (x *exchange) ruledOut(e *Error) []string {
+	if e.Code != codeContextLength {
+		return nil
+	}
+	c, all := x.ticket.Choice(), x.gateway.Endpoint.Catalogue()
+	tooShort := x.gateway.contextOf(c.Model)
+	return slices.DeleteFunc(slices.Clone(c.Others), func(name string) bool {
+		other := x.gateway.contextOf(all.FindTarget(name, ""))
+		return other == 0 || other > tooShort
+	})
+}
+
+// contextOf returns a model's context length in tokens, or 0 if that is unknown.
+func (g *Gateway) contextOf(m *endpoint.Model) int {
+	if m == nil {
+		return 0
+	}
+	return cmp.Or(g.ContextLength(m.Name), m.ListedContext)
 }
 
 // passOver leaves the present target after its error. It returns the error for the client if no other is to be tried.
 func (x *exchange) passOver(reason string, err error) error {
-	s, c := x.selection, x.ticket.Choice()
+	s, c, e := x.selection, x.ticket.Choice(), asError(err)
+	ruledOut := x.ruledOut(e)
 	switch {
-	case isFinal(c, reason):
+	case x.isFinal(reason, e):
 		return err
 	case c.IsFirst:
 		s.first, s.firstError = c.Target, err
-	case c.IsLast:
+	case len(ruledOut) == len(c.Others):
 		return x.giveUp(reason, err)
 	}
-	x.ticket.PassOver(reason)
+	x.ticket.PassOver(reason, ruledOut...)
 	return nil
 }
 
@@ -275,19 +300,28 @@ func (x *exchange) prepareForTarget() error {
 }
 
 // holdBack returns an engine's error if the client must not get it yet, or nil if the response is to be relayed.
-func (x *exchange) holdBack(resp *http.Response) *Error {
-	if !x.chooses() || resp.StatusCode < http.StatusBadRequest {
+func (x *exchange) holdBack(ctx context.Context, e endpoint.Engine, resp *http.Response) error {
+	if !x.chooses() || x.mayReplay() {
 		return nil
 	}
-	if isFinal(x.ticket.Choice(), skipReason(&Error{Status: resp.StatusCode, fromEngine: true})) {
+	failure, err := x.peekFailure(resp)
+	switch {
+	case err != nil:
+		x.reportFailure(ctx, e, "its response ended in an error")
+		return errors.Join(errEngineLost, err)
+	case resp.StatusCode >= http.StatusBadRequest:
+		failure = parseEngineError(resp.StatusCode, peekError(resp))
+	}
+	if failure == nil || x.isFinal(skipReason(failure), failure) {
 		return nil
 	}
-	body, _ := io.ReadAll(io.LimitReader(resp.Body, maxErrorBytes)) // The status alone decides.
-	e := parseEngineError(resp.StatusCode, body)
+	if resp.StatusCode == http.StatusOK && engine.IsFault(failure.Status) {
+		x.reportFailure(ctx, e, "its response began with an error")
+	}
 	if seconds, err := strconv.ParseUint(resp.Header.Get("Retry-After"), 10, 31); err == nil {
-		e.RetryAfter = time.Duration(seconds) * time.Second
+		failure.RetryAfter = time.Duration(seconds) * time.Second
 	}
-	return e
+	return failure
 }
 
 // noteSkips adds the skipped targets to the usage of a request that has ended.

@@ -21,8 +21,8 @@ import (
 )
 
 // targetDouble is a mock engine that echoes a request's parameters. The header X-Fault-NAME makes the engine of that name
-// return a status, or end before or after its first byte. X-Answer replaces its answer. It is not ready while the
-// file at hold exists.
+// return a status, or end before or after its first byte. X-Answer replaces its answer, and X-Raw-NAME, in which a
+// tilde ends a line, its whole body. It is not ready while the file at hold exists.
 func targetDouble(name, hold string) {
 	http.HandleFunc("GET /health", func(w http.ResponseWriter, _ *http.Request) {
 		if _, err := os.Stat(hold); err == nil {
@@ -39,7 +39,13 @@ func targetDouble(name, hold string) {
 		w.Header().Set("Content-Type", "application/json")
 		if status, err := strconv.Atoi(fault); err == nil {
 			w.WriteHeader(status)
-			fmt.Fprintf(w, `{"error":{"message":"the fault of %s"}}`, name)
+			fmt.Fprint(w, cmp.Or(r.Header.Get("X-Raw-"+name), `{"error":{"message":"the fault of `+name+`"}}`))
+			return
+		} else if raw := r.Header.Get("X-Raw-" + name); raw != "" {
+			if params["stream"] == true {
+				w.Header().Set("Content-Type", "text/event-stream")
+			}
+			fmt.Fprint(w, strings.ReplaceAll(raw, "~", "\n"))
 			return
 		} else if fault == "die" {
 			os.Exit(3)
@@ -155,6 +161,44 @@ func TestSelectorFallsBackBeforeTheFirstByte(t *testing.T) {
 			})
 		}
 	}
+}
+
+func TestSelectorFallsBackFromAnErrorWithStatus200(t *testing.T) {
+	const fault, role = `{"error":{"message":"no capacity","code":429}}`, `data: {"choices":[{"delta":{"role":"assistant","content":""}}]}~~`
+	w := start(t, 2, selectorOf("none", "big", "small"), target("big"), target("small"))
+	w.wake("big", "small")
+	for _, c := range []struct{ big, small, want string }{
+		{"data: " + fault + "~~data: [DONE]~~", "", "200 small big: failed"},
+		{": ping~~" + role + "data: " + fault + "~~", "", "200 small big: failed"},
+		{fault, "", "200 small big: failed"},
+		{"data: " + fault + "~~", `data: {"error":"broken"}~~`, "429 big small: failed"},
+		{`data: {"model":"own","error":{"message":"bad schema","code":400}}~~`, "", "200 big"},
+		{role + `data: {"choices":[{"delta":{"content":"a"}}]}~~data: ` + fault + "~~", "", "200 big"},
+	} {
+		body := fmt.Sprintf(`{"model":"chat","stream":%t}`, c.big != fault)
+		outcome, got := w.selected("POST /v1/chat/completions", body, "X-Raw-big", c.big, "X-Raw-small", c.small)
+		unittest.Equal(t, c.big, outcome, c.want)
+		unittest.Equal(t, c.big+": has an error", strings.Contains(got.body, `"error"`), !strings.HasPrefix(c.want, "200 small"))
+	}
+}
+
+func TestLongPromptGoesToALongerContext(t *testing.T) {
+	models := []endpoint.Model{selectorOf("none", "small", "same", "big", "tiny")}
+	for name, tokens := range map[string]int{"small": 4096, "same": 4096, "big": 8192, "tiny": 2048} {
+		m := target(name)
+		m.ListedContext = tokens
+		models = append(models, m)
+	}
+	w := start(t, 4, models...)
+	tooLong := func(name string) []string {
+		return []string{"X-Fault-" + name, "400", "X-Raw-" + name, `{"error":{"message":"This model's maximum context length is 10 tokens."}}`}
+	}
+	unittest.Equal(t, "another mistake", w.chat("a", 1, "X-Fault-small", "400"), "400 small")
+	unittest.Equal(t, "too long for the first", w.chat("b", 1, tooLong("small")...), "200 big small: rejected")
+	unittest.Equal(t, "its next turn", w.chat("b", 3), "200 big small: conversation, same: conversation")
+	outcome, got := w.selected("POST /v1/completions", `{"model":"chat"}`, append(tooLong("small"), tooLong("big")...)...)
+	unittest.Equal(t, "too long for all", outcome, "400 small big: rejected")
+	unittest.Contains(t, "its error", got.body, "context_length_exceeded")
 }
 
 // With nothing to fall back on, a request is no worse off than if it had named the model.
