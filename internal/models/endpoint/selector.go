@@ -26,7 +26,6 @@ type Target struct {
 type Selection struct {
 	Selector *Model
 	Tenant   string // whose models may answer; "" means all
-	Bucket   int    // see selector.Bucket
 	Turn     selector.Turn
 
 	OnlyCounts   bool // it counts tokens, so it follows its conversation but is no turn of it
@@ -54,6 +53,7 @@ type selection struct {
 
 	// Only the loop accesses the remaining fields.
 	Selection
+	bucket     int      // see selector.Bucket
 	previous   string   // see selector.Request
 	tried      []string // targets that have failed the request
 	failure    string   // the reason of the last of those, until the next is chosen
@@ -86,7 +86,7 @@ func (t *Ticket) options() selector.Request {
 		s.Selector = m
 	}
 	s.firstModel = all.FirstTarget(s.Selector, s.Tenant).Name
-	r := selector.Request{Order: selector.Order(s.Selector.Targets, s.Selector.Split, s.Bucket), Previous: s.previous}
+	r := selector.Request{Order: selector.Order(s.Selector.Targets, s.Selector.Split, s.bucket), Previous: s.previous}
 	r.Order = slices.DeleteFunc(r.Order, func(name string) bool {
 		return all.FindTarget(name, s.Tenant) == nil || slices.Contains(s.tried, name)
 	})
@@ -118,12 +118,23 @@ func (t *Ticket) selectTarget() bool {
 	return false
 }
 
+// identify finds the request's conversation, which decides its side of a split.
+func (t *Ticket) identify() {
+	s, e := t.selection, t.e
+	s.Turn.Key = e.conversations.Identify(e.now(), s.Turn)
+	s.bucket = selector.Bucket(s.Turn.Selector, s.Turn.Key)
+	if t.arrival.Backlog { // A batch would push everybody's conversations out of the memory.
+		s.Turn.Messages = 0
+	}
+	s.previous = e.conversations.Previous(e.now(), s.Turn)
+}
+
 // choose reports false if no target is left.
 func (t *Ticket) choose() bool {
 	s, e := t.selection, t.e
 	var skipped []selector.Skip
 	if failed := t.Choice(); failed == nil {
-		s.previous = e.conversations.Previous(e.now(), s.Turn)
+		t.identify()
 	} else {
 		skipped = []selector.Skip{{Target: failed.Name, Reason: s.failure}}
 	}

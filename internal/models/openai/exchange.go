@@ -74,7 +74,7 @@ func (x *exchange) proxy(w http.ResponseWriter, arrival event.RequestArrived) er
 	x.beginUsage(arrivalTime(x.r.Context()))
 	x.ticket = x.gateway.Endpoint.NewTicket(x.model, arrival)
 	if x.chooses() {
-		x.beginSelection(arrival.Backlog)
+		x.beginSelection()
 	}
 	x.client = newClient(w, x.r, &x.gateway.memory.unread)
 	defer x.client.close()

@@ -1,9 +1,12 @@
 package openai
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"errors"
+	"hash/crc32"
+	"io"
 	"math/rand/v2"
 	"net/http"
 	"path"
@@ -110,11 +113,47 @@ func (x *exchange) keepOriginal() {
 	s.OnlyCounts = !generatesText(x.path)
 	// Plain prompts that begin alike are seldom one conversation, and would all fall on one side of a split.
 	if s.Turn.Messages == 0 && q.json.text("prompt_cache_key") == "" {
-		s.Bucket = rand.IntN(100)
+		s.Turn.Key = rand.Uint64()
 		return
 	}
-	s.Turn.Key = q.affinityKey(x.caller.Tenant)
-	s.Bucket = selector.Bucket(s.Selector.Name, s.Turn.Key)
+	s.Turn.Key, s.Turn.Prefixes = q.affinityKey(x.caller.Tenant), q.prefixKeys(x.caller.Tenant)
+}
+
+// prefixKeys returns selector.Turn.Prefixes. It leaves out the assistant's messages, which clients shorten as they age.
+func (q *request) prefixKeys(tenant string) (keys []uint64) {
+	const maxKeys, mediaBytes = 1024, inlinedMediaBytes // Beyond that, a fetched medium differs from request to request.
+	h, messages := crc32.NewIEEE(), q.json.fields["messages"]
+	_, _ = io.WriteString(h, tenant) // A hash cannot fail.
+	h.Write(q.json.fields["prompt_cache_key"])
+	if messages == nil {
+		messages = q.json.fields["input"]
+	}
+	if bytes.HasPrefix(messages, []byte(`"`)) {
+		h.Write(messages)
+		return []uint64{uint64(h.Sum32())}
+	}
+	for message := range skimElements(messages) {
+		role, content := string(skimField(message, `"role"`)), skimField(message, `"content"`)
+		if role == `"assistant"` || role == `"tool"` {
+			continue
+		}
+		if bytes.HasPrefix(content, []byte(`"`)) {
+			h.Write(content)
+		}
+		for part := range skimElements(content) {
+			for name, value := range members(part) {
+				if name == "text" {
+					h.Write(value)
+				} else if name == "source" || mediaFamily(name) != "" {
+					h.Write(value[:min(len(value), mediaBytes)])
+				}
+			}
+		}
+		if role == `"user"` && len(keys) < maxKeys {
+			keys = append(keys, uint64(h.Sum32()))
+		}
+	}
+	return keys
 }
 
 // countMessages returns the length of a conversation, or 0 for a plain prompt.
@@ -131,11 +170,8 @@ func (q *request) countMessages() (n int) {
 }
 
 // beginSelection hands the choice to the endpoint.
-func (x *exchange) beginSelection(isBacklog bool) {
+func (x *exchange) beginSelection() {
 	s := x.selection
-	if isBacklog { // A batch would push everybody's conversations out of the endpoint's memory.
-		s.Turn.Messages = 0
-	}
 	if readsPrompt(x.path) {
 		x.ticket.Scope, s.StoresScopes = s.Turn.Scope, x.gateway.AddScope != nil
 	}

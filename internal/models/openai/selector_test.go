@@ -342,6 +342,30 @@ func TestCanaryNeverExceedsItsShare(t *testing.T) {
 	unittest.Equal(t, "it is no stand-in", w.chat(afterAFailure, 1, "X-Fault-big", "500"), "500 big")
 }
 
+func TestCanaryGetsItsShareOfRequestsThatBeginAlike(t *testing.T) {
+	chat := selectorOf("none", "big")
+	chat.Split = map[string]int{"new": 50}
+	w := start(t, 2, chat, target("big"), target("new"))
+	const reply = `,{"role":"assistant","content":"a"},`
+	for what, format := range map[string]string{
+		"worked examples": `"messages":[{"role":"user","content":"example"}` + reply + `{"role":"user","content":"%d"}`,
+		"one cache key":   `"prompt_cache_key":"app","messages":[{"role":"user","content":"%d"}`,
+		"pictures":        `"messages":[{"role":"user","content":[{"text":"Describe it"},{"image_url":{"url":"data:,%d"}}]}`,
+	} {
+		counts := map[string]int{}
+		for i := range 60 {
+			body := `{"model":"chat",` + fmt.Sprintf(format, i)
+			first, _ := w.selected("POST /v1/chat/completions", body+"]}")
+			next, _ := w.selected("POST /v1/chat/completions", body+reply+`{"role":"user","content":"Why?"}]}`)
+			unittest.Equal(t, what+": a follow-up", next, first)
+			counts[first]++
+		}
+		if n := counts["200 new"]; n < 18 || n > 42 {
+			t.Errorf("%s: got %v", what, counts)
+		}
+	}
+}
+
 func TestFailingCanaryIsCounted(t *testing.T) {
 	chat := selectorOf("", "big")
 	chat.Split = map[string]int{"new": 100}

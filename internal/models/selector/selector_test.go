@@ -2,6 +2,7 @@ package selector
 
 import (
 	"fmt"
+	"maps"
 	"math"
 	"math/rand/v2"
 	"slices"
@@ -121,20 +122,67 @@ func TestBucketsAreEvenAndDifferBySelector(t *testing.T) {
 
 func TestConversations(t *testing.T) {
 	var c Conversations
-	turn := func(key uint64, messages int) Turn { return Turn{Conversation{"chat", "ann", key}, messages} }
+	turn := func(key uint64, messages int) Turn { return Turn{Conversation{"chat", "ann", key}, messages, nil} }
 	c.Record(at(0), turn(1, 2), "a")
 	c.Record(at(0), turn(1, 4), "b")
 	unittest.Equal(t, "a follow-up", c.Previous(at(time.Hour), turn(1, 6)), "b")
 	unittest.Equal(t, "a regenerated answer", c.Previous(at(0), turn(1, 4)), "b")
 	unittest.Equal(t, "another chat with that opening", c.Previous(at(0), turn(1, 2)), "")
-	unittest.Equal(t, "another selector", c.Previous(at(0), Turn{Conversation{"code", "ann", 1}, 6}), "")
-	unittest.Equal(t, "another scope", c.Previous(at(0), Turn{Conversation{"chat", "bob", 1}, 6}), "")
+	unittest.Equal(t, "another selector", c.Previous(at(0), Turn{Conversation{"code", "ann", 1}, 6, nil}), "")
+	unittest.Equal(t, "another scope", c.Previous(at(0), Turn{Conversation{"chat", "bob", 1}, 6, nil}), "")
 	unittest.Equal(t, "after an hour", c.Previous(at(time.Hour+time.Second), turn(1, 6)), "")
 	for key := range uint64(maxConversations) {
 		c.Record(at(0), turn(key+2, 1), "a")
 	}
 	unittest.Equal(t, "the oldest and the next", c.Previous(at(0), turn(1, 6))+","+c.Previous(at(0), turn(2, 3)), ",a")
 	unittest.Equal(t, "remembered", len(c.byID), maxConversations)
+}
+
+// Chats and the requests of an app with worked examples arrive in any order. The server restarts at times, and then has only
+// the chats' openings to go by.
+func TestEachConversationKeepsAKeyOfItsOwn(t *testing.T) {
+	for seed := range uint64(50) {
+		random := rand.New(rand.NewPCG(seed, 0))
+		var c Conversations
+		send := func(prefixes []uint64) uint64 {
+			turn := Turn{Conversation{"chat", "ann", prefixes[0]}, 2*len(prefixes) - 1, prefixes}
+			turn.Key = c.Identify(at(0), turn)
+			c.Record(at(0), turn, "a")
+			return turn.Key
+		}
+		examples := []uint64{1, 2, 3}[:1+random.IntN(3)]
+		if seed%2 == 0 { // Somebody has tried the first example by itself.
+			send(examples[:1])
+		}
+		prompts, keys, appKeys := make([][]uint64, 40), map[int]uint64{}, map[uint64]bool{}
+		for i := range 10 {
+			appKeys[send(append(slices.Clip(examples), uint64(100+i)))] = true
+		}
+		unittest.Equal(t, "most single questions have their own key", len(appKeys) >= 10-maxEdits, true)
+		isChat := func(i int) bool { return i%2 == 0 }
+		for range 200 {
+			i := random.IntN(len(prompts))
+			if prompts[i] == nil && !isChat(i) {
+				prompts[i] = slices.Clone(examples)
+			}
+			prompts[i] = append(prompts[i], random.Uint64())
+			key := send(prompts[i])
+			if len(prompts[i]) > len(examples)+1 && random.IntN(3) == 0 { // The user edits that message.
+				prompts[i][len(prompts[i])-1]++
+				unittest.Equal(t, "the key after an edit", send(prompts[i]), key)
+			}
+			if first, known := keys[i]; known && key != first || !known && slices.Contains(slices.Collect(maps.Values(keys)), key) {
+				t.Fatalf("seed %d: conversation %d has the key %d, with %v", seed, i, key, keys)
+			}
+			keys[i] = key
+		}
+		c = Conversations{}
+		for i, key := range keys {
+			if isChat(i) {
+				unittest.Equal(t, "a chat after a restart", send(append(prompts[i], 7)), key)
+			}
+		}
+	}
 }
 
 func TestWishes(t *testing.T) {
