@@ -101,6 +101,7 @@ type Endpoint struct {
 	ended       chan struct{}
 	lastRequest atomic.Uint64
 	catalogue   atomic.Pointer[Catalogue]
+	holds       holds
 
 	// Only the loop goroutine accesses the remaining fields.
 	ctx              context.Context          // of Run

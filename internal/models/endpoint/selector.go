@@ -193,14 +193,14 @@ func (e *Endpoint) outlookBy(ask func(work.Time, string) schedule.Outlook, targe
 	if m == nil || e.isUnready(m) {
 		return schedule.Outlook{Wait: math.MaxInt64, Failing: true}
 	}
-	return ask(e.now(), m.engineName())
+	return e.withHolds(m.engineName(), ask(e.now(), m.engineName()))
 }
 
 // moveQueued gives other targets to the requests that selector.Move picks, oldest first. It runs every watchInterval.
 func (e *Endpoint) moveQueued() {
 	var queued []*Ticket
 	for _, t := range e.tickets { // map order is irrelevant: sorted below
-		if t.selection != nil && t.worker == nil && !t.selection.hasMoved {
+		if t.selection != nil && !t.selection.hasMoved && t.isWaiting() {
 			queued = append(queued, t)
 		}
 	}
@@ -213,16 +213,27 @@ func (e *Endpoint) moveQueued() {
 		return known[target]
 	}
 	for _, t := range queued {
-		if e.tickets[t.arrival.Request] == nil || t.worker != nil { // An earlier move has had it refused or dispatched.
+		if e.tickets[t.arrival.Request] == nil || !t.isWaiting() { // An earlier move has had it refused or dispatched.
 			continue
 		}
 		s, r, present := t.selection, t.options(), t.Choice().Name
 		if name, reason := selector.Move(r, present, e.now().Sub(s.queuedAt), outlookOf); name != "" {
-			t.withdraw()
-			s.hasMoved = t.setTarget(name, r, []selector.Skip{{Target: present, Reason: reason}})
-			t.queue()
+			t.move(name, r, selector.Skip{Target: present, Reason: reason})
 			clear(known)
 		}
+	}
+}
+
+// move gives a waiting request another target, unless its hold has just ended.
+func (t *Ticket) move(name string, r selector.Request, left selector.Skip) {
+	isHeld := t.worker != nil && t.engineDelivered
+	if isHeld && !t.EndHold(ErrMoved) {
+		return
+	}
+	t.withdraw()
+	t.selection.hasMoved = t.setTarget(name, r, []selector.Skip{left})
+	if !isHeld {
+		t.queue()
 	}
 }
 

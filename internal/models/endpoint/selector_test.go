@@ -1,6 +1,8 @@
 package endpoint
 
 import (
+	"context"
+	"fmt"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -133,5 +135,39 @@ func TestAdapterIsATarget(t *testing.T) {
 		f.runInLoop(ticket.queue)
 		unittest.Equal(t, "its base's engine", (<-ticket.reply).engine.Adapter, nil)
 		unittest.Equal(t, "the next target", ticket.Choice().Name, "m")
+	})
+}
+
+func TestSelectorSeesAHold(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m, small := testModel("m"), testModel("small")
+		m.Memory.DeclaredLimitMiB, small.Memory.DeclaredLimitMiB = 1000, 1000
+		f := newFixture(t, testSelector("m", "small"), m, small)
+		f.serveOne().Finish()
+		load, standIn := f.request("small"), awake()
+		standIn.ReplicaName, standIn.Port = "small", standIn.Port+1
+		f.report(awake(), standIn)
+		load.Finish()
+
+		hold := func() (*Ticket, context.Context) {
+			ticket := f.selectFor("", event.RequestArrived{})
+			e, err := ticket.await(t.Context())
+			unittest.Contains(t, "await", err, "")
+			ctx, cancel := context.WithCancelCause(t.Context())
+			ticket.Hold(e, cancel)
+			return ticket, ctx
+		}
+		held, ctx := hold()
+		sent, _ := hold()
+		unittest.Equal(t, "a hold that ends by itself", sent.EndHold(nil), true)
+		unittest.Equal(t, "at first", f.outlook("m").Admits, true)
+		time.Sleep(8 * time.Second)
+		unittest.Equal(t, "a new request", f.selectFor("", event.RequestArrived{}).Choice().Skipped, []selector.Skip{{Target: "m", Reason: selector.Slow}})
+		time.Sleep(4 * time.Second)
+		unittest.Contains(t, "the held one", context.Cause(ctx), ErrMoved.Error())
+		e, err := held.WaitForEngine(t.Context())
+		unittest.Equal(t, "its next engine", fmt.Sprint(e.Name, err, held.Choice().Skipped), "small<nil> [{m queued}]")
+		unittest.Equal(t, "the one that was sent", sent.Choice().Name, "m")
+		unittest.Equal(t, "afterwards", f.outlook("m").Admits, true)
 	})
 }

@@ -21,7 +21,6 @@ import (
 
 // send is one attempt on an engine.
 func (x *exchange) send(ctx context.Context, e endpoint.Engine) error {
-	x.usage.Sent = time.Now()
 	x.usage.Worker, x.usage.Engine = e.Worker, e.Name
 	err := x.forwardSharing(ctx, e)
 	if errors.Is(err, errEngineLost) && ctx.Err() == nil {
@@ -36,22 +35,12 @@ func (x *exchange) forward(ctx context.Context, e endpoint.Engine) (err error) {
 	list := x.gateway.listings.get(ctx, e, x.base())
 	x.worker, x.replica = e.Worker, e.Name
 	x.engineDialect = list.dialect
-	err = x.takeSlot(ctx, e)
-	if errors.Is(err, errEngineLost) {
-		x.deliveries++
-		x.reportFailure(ctx, e, err.Error())
-	}
-	if err != nil && isFullContext(err.Error()) { // The wipe of its slot has collided.
-		return errCollided
-	} else if err != nil {
-		return err
-	}
-	defer x.releaseSlot()
-	ctx, releaseContext, err := x.claimContext(ctx, e, list) // Whoever has a claim must have a slot, or both could wait for ever.
+	ctx, endTurn, err := x.awaitTurn(ctx, e, list)
 	if err != nil {
 		return err
 	}
-	defer releaseContext()
+	defer endTurn()
+	x.usage.Sent = time.Now()
 	defer func() {
 		if err != nil && errors.Is(context.Cause(ctx), errCollided) {
 			err = x.explainCollision(err)
@@ -81,6 +70,35 @@ func (x *exchange) forward(ctx context.Context, e endpoint.Engine) (err error) {
 	}
 	defer func() { _ = resp.Body.Close() }() // readAhead may have replaced it.
 	return x.handleResponse(ctx, e, resp)
+}
+
+// awaitTurn waits until a llama.cpp has a slot and room for the request. A selector may move the request meanwhile. The
+// returned context ends if the request must make way.
+func (x *exchange) awaitTurn(ctx context.Context, e endpoint.Engine, list *listing) (_ context.Context, endTurn func(), err error) {
+	if !e.SeparatesSlots && !x.sharesContext(e) {
+		x.slot, x.claim = nil, nil
+		return ctx, func() {}, nil
+	}
+	held, cancel := context.WithCancelCause(ctx)
+	x.ticket.Hold(e, cancel)
+	claimed, releaseContext := held, func() {}
+	if err = x.takeSlot(held, e); err == nil { // Whoever has a claim must have a slot, or both could wait for ever.
+		claimed, releaseContext, err = x.claimContext(held, e, list)
+	}
+	endTurn = func() { releaseContext(); x.releaseSlot(); cancel(nil) }
+	switch isStillHeld := x.ticket.EndHold(nil); {
+	case !isStillHeld:
+		err = context.Cause(held)
+	case err == nil:
+		return claimed, endTurn, nil
+	case errors.Is(err, errEngineLost):
+		x.deliveries++
+		x.reportFailure(ctx, e, err.Error())
+	case isFullContext(err.Error()): // The wipe of its slot has collided.
+		err = errCollided
+	}
+	endTurn()
+	return ctx, nil, err
 }
 
 // handleResponse relays an engine's response unless the request should be tried again, and reports on the engine's health.

@@ -197,6 +197,8 @@ func (x *exchange) tryTargets(ctx context.Context) error {
 
 		reason := selector.Lost
 		switch {
+		case errors.Is(err, endpoint.ErrMoved):
+			continue
 		case !errors.Is(err, errEngineLost):
 			reason, x.deliveries = skipReason(asError(err)), lostEngines
 		case x.deliveries > 1:

@@ -59,15 +59,21 @@ func (x *exchange) forwardSharing(ctx context.Context, e endpoint.Engine) error 
 	return err
 }
 
+// sharesContext reports whether the request takes a part of a context that an engine's requests share.
+func (x *exchange) sharesContext(e endpoint.Engine) bool {
+	kind, _ := engine.Find(e.Kind) // An unknown kind does not start.
+	return kind.SharedContext && x.isInference() && readsPrompt(x.path)
+}
+
 // claimContext waits until the request fits into the engine's context, if that is shared, and sets x.claim. The returned
 // context ends if the request must make way.
 func (x *exchange) claimContext(ctx context.Context, e endpoint.Engine, list *listing) (_ context.Context, release func(), err error) {
-	kind, _ := engine.Find(e.Kind) // An unknown kind does not start.
-	if x.claim = nil; !kind.SharedContext || !x.isInference() || !readsPrompt(x.path) {
+	if x.claim = nil; !x.sharesContext(e) {
 		return ctx, func() {}, nil
 	}
 	s, control := x.gateway.slots.get(e.Instance, x.gateway.Endpoint), slotControl(e)
 	s.openLedger.Do(func() {
+		kind, _ := engine.Find(e.Kind) // An unknown kind does not start.
 		o := kind.Options(e.Command, e.Env)
 		size := o.SharedTokens(e.KVTokens, list.contextLength)
 		if size == 0 || x.base().Memory.NoKV {
@@ -77,7 +83,7 @@ func (x *exchange) claimContext(ctx context.Context, e endpoint.Engine, list *li
 	})
 	body, err := x.rewrite(e, list)
 	if err != nil {
-		return ctx, nil, err
+		return ctx, func() {}, err
 	}
 	ctx, end := context.WithCancelCause(ctx)
 	r := x.contextRequest
@@ -88,7 +94,7 @@ func (x *exchange) claimContext(ctx context.Context, e endpoint.Engine, list *li
 	claim, err := s.ledger.Acquire(ctx, r)
 	if err != nil {
 		end(nil)
-		return ctx, nil, err
+		return ctx, func() {}, err
 	}
 	x.claim = claim
 	return ctx, func() { claim.Release(); end(nil) }, nil
