@@ -31,6 +31,9 @@ type Ticket struct {
 	tokens    atomic.Int64 // reported by Progress
 	selection *selection   // nil unless the request is to a selector
 
+	// WhileQueued is called now and then by WaitForEngine, which returns its error. It may be nil.
+	WhileQueued func(context.Context) error
+
 	progressed bool // the owner has called Progress since WaitForEngine
 
 	// Only the endpoint's loop goroutine accesses these fields.
@@ -90,14 +93,55 @@ func (t *Ticket) WaitForEngine(ctx context.Context) (Engine, error) {
 }
 
 func (t *Ticket) await(ctx context.Context) (Engine, error) {
-	select {
-	case r := <-t.reply:
-		return r.engine, r.err
-	case <-ctx.Done():
-		return Engine{}, ctx.Err()
-	case <-t.e.ended:
-		return Engine{}, ErrStopped
+	for pause := FirstQueueCheck; ; pause = min(2*pause, watchInterval) {
+		var due <-chan time.Time
+		if t.WhileQueued != nil {
+			due = time.After(pause)
+		}
+		select {
+		case r := <-t.reply:
+			return r.engine, r.err
+		case <-ctx.Done():
+			return Engine{}, ctx.Err()
+		case <-t.e.ended:
+			return Engine{}, ErrStopped
+		case <-due:
+			if err := t.checkQueued(ctx); err != nil {
+				return Engine{}, err
+			}
+		}
 	}
+}
+
+// FirstQueueCheck is how long a request waits before WhileQueued is first called.
+const FirstQueueCheck = 100 * time.Millisecond
+
+// checkQueued withdraws the request if WhileQueued fails it, unless a selector has moved it meanwhile.
+func (t *Ticket) checkQueued(ctx context.Context) error {
+	choice := func() *Choice {
+		if t.selection == nil {
+			return nil
+		}
+		return t.Choice()
+	}
+	before, err := choice(), t.WhileQueued(ctx)
+	if err == nil {
+		return nil
+	}
+	hasMoved := false
+	t.e.runInLoopAndWait(func() {
+		if hasMoved = choice() != before; !hasMoved {
+			t.withdraw()
+			select {
+			case <-t.reply: // It was dispatched meanwhile.
+			default:
+			}
+		}
+	})
+	if hasMoved {
+		return nil
+	}
+	return err
 }
 
 // ErrStopped means that the endpoint has ended before the request had an engine.

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"net/http"
+	"slices"
 	"strings"
 )
 
@@ -37,39 +38,58 @@ func (call LlamaSlots) Busy(ctx context.Context) (busy []BusySlot) {
 // These stand for what the engine cannot be asked about.
 const (
 	mediaTokens    = 1024 // of a picture or a sound
+	markerTokens   = 64   // at most, of what stands for one in a rendered prompt
 	templateTokens = 64   // that a chat template adds
 )
 
-// CountPrompt returns the length of the prompt in a request's body, or false if the engine cannot tell.
-func (call LlamaSlots) CountPrompt(ctx context.Context, path string, body []byte) (int, bool) {
+// PromptLength is what an engine can tell of a request's prompt, in tokens. Zero means unknown.
+type PromptLength struct {
+	Least  int // of its longest prompt
+	Likely int // of all its prompts and media
+}
+
+// CountPrompt returns the length of the prompt in a request's body.
+func (call LlamaSlots) CountPrompt(ctx context.Context, path string, body []byte) PromptLength {
 	var request, answer struct {
 		Prompt json.RawMessage `json:"prompt"`
 		Tokens int             `json:"input_tokens"`
 	}
-	asks := func(route string) bool {
+	asks := func(route string, body []byte) bool {
 		text, err := call(ctx, http.MethodPost, route, body)
 		return err == nil && json.Unmarshal(text, &answer) == nil
 	}
+	isResponse := strings.HasSuffix(path, "/responses")
 	switch {
-	case strings.HasSuffix(path, "/chat/completions"):
-		if asks("/apply-template") {
-			n, ok := call.tokenize(ctx, answer.Prompt)
-			return n + mediaTokens*strings.Count(string(answer.Prompt), "__media"), ok
+	case strings.HasSuffix(path, "/messages") && asks("/v1/messages/count_tokens", body), isResponse && asks("/v1/responses/input_tokens", body):
+		return PromptLength{answer.Tokens, answer.Tokens}
+	case strings.HasSuffix(path, "/chat/completions") && asks("/apply-template", body),
+		isResponse && asks("/apply-template", responseAsChat(body)): // Build 9222 cannot count a request of that API.
+		if n, ok := call.tokenize(ctx, answer.Prompt); ok {
+			media := strings.Count(string(answer.Prompt), "__media")
+			return PromptLength{max(n-markerTokens*media, 0), n + mediaTokens*media}
 		}
-	case strings.HasSuffix(path, "/messages") && asks("/v1/messages/count_tokens"),
-		strings.HasSuffix(path, "/responses") && asks("/v1/responses/input_tokens"):
-		return answer.Tokens, true
 	case strings.Contains(path, "/completion") && json.Unmarshal(body, &request) == nil:
 		if n, ok := call.tokenize(ctx, request.Prompt); ok {
-			return n, true
+			return PromptLength{n / countPrompts(request.Prompt), n}
 		}
 	}
-	// Build 9222 cannot count a request of the Responses API. Its JSON has more tokens than its text.
-	if strings.Contains(string(body), ";base64,") {
-		return 0, false
+	if !strings.Contains(string(body), ";base64,") {
+		if n, ok := call.tokenize(ctx, jsonString(string(body))); ok { // Its JSON has more tokens than its text.
+			return PromptLength{Likely: n + templateTokens}
+		}
 	}
-	n, ok := call.tokenize(ctx, jsonString(string(body)))
-	return n + templateTokens, ok
+	return PromptLength{}
+}
+
+// countPrompts returns the number of prompts in a completion's field. A list with a token in it is one prompt
+// (tokenize_input_prompts in tools/server/server-common.cpp).
+func countPrompts(prompt json.RawMessage) int {
+	var list []json.RawMessage
+	isToken := func(item json.RawMessage) bool { return item[0] >= '0' && item[0] <= '9' }
+	if json.Unmarshal(prompt, &list) != nil || slices.ContainsFunc(list, isToken) {
+		return 1
+	}
+	return max(len(list), 1)
 }
 
 func (call LlamaSlots) tokenize(ctx context.Context, content json.RawMessage) (int, bool) {

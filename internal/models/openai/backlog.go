@@ -55,7 +55,7 @@ func (a *admission) waitForEngine(ctx context.Context, wait func(context.Context
 	if arrived.Before(l.refusedAt) { // Otherwise the nth request would learn of an outage after n timeouts.
 		return e, l.refusal
 	}
-	if e, err = wait(ctx); err != nil && ctx.Err() == nil {
+	if e, err = wait(ctx); err != nil && ctx.Err() == nil && asError(err).Code != codeContextLength {
 		l.refusal, l.refusedAt = err, time.Now()
 	}
 	return e, err

@@ -44,6 +44,7 @@ type exchange struct {
 	contextRequest sharedctx.Request
 	promptEstimate int
 	claim          *sharedctx.Claim // nil for any other engine
+	lengthChecked  *endpoint.Model  // see checkWhileQueued
 	alone          bool             // the request has collided with others
 
 	// These depend on the engine that has the request.
@@ -75,6 +76,9 @@ func (x *exchange) proxy(w http.ResponseWriter, arrival event.RequestArrived) er
 	x.ticket = x.gateway.Endpoint.NewTicket(x.model, arrival)
 	if x.chooses() {
 		x.beginSelection()
+	}
+	if x.chooses() || x.kind().SharedContext {
+		x.ticket.WhileQueued = x.checkWhileQueued
 	}
 	x.client = newClient(w, x.r, &x.gateway.memory.unread)
 	defer x.client.close()

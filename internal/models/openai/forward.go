@@ -81,6 +81,7 @@ func (x *exchange) awaitTurn(ctx context.Context, e endpoint.Engine, list *listi
 	}
 	held, cancel := context.WithCancelCause(ctx)
 	x.ticket.Hold(e, cancel)
+	defer x.checkWhileHeld(held, e, list)()
 	claimed, releaseContext := held, func() {}
 	if err = x.takeSlot(held, e); err == nil { // Whoever has a claim must have a slot, or both could wait for ever.
 		claimed, releaseContext, err = x.claimContext(held, e, list)

@@ -298,7 +298,7 @@ func (x *exchange) waitForTarget(ctx context.Context) (endpoint.Engine, error) {
 		if c := x.ticket.Choice(); c != nil {
 			x.setTarget(c.Target)
 		}
-		switch {
+		switch checked, isChecked := errors.AsType[*Error](err); {
 		case err == nil:
 			return e, x.checkKey()
 		case ctx.Err() != nil, errors.Is(err, endpoint.ErrStopped):
@@ -307,6 +307,8 @@ func (x *exchange) waitForTarget(ctx context.Context) (endpoint.Engine, error) {
 		case errors.Is(err, endpoint.ErrNewScope) && entered != x.selection.target.Name:
 			entered = x.selection.target.Name
 			err = x.gateway.AddScope(ctx, x.base().Name, x.caller)
+		case isChecked: // The error is not the scheduler's; see checkWhileQueued.
+			err = x.passOver(skipReason(checked), err)
 		default:
 			err = x.passOver(selector.Refused, x.publicRefusal(err))
 		}

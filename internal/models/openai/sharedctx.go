@@ -21,6 +21,9 @@ import (
 // be repeated alone.
 var errCollided = errors.New("the engine's context is full")
 
+// maxCountedBody is the largest body that is read into memory for a count of its prompt. A larger one is mostly media.
+const maxCountedBody = 2 * maxHeldBody
+
 // maxTokensFields limit an answer's length in one API or another.
 func maxTokensFields() []string {
 	return []string{"max_completion_tokens", "max_tokens", "max_output_tokens", "n_predict"}
@@ -89,7 +92,9 @@ func (x *exchange) claimContext(ctx context.Context, e endpoint.Engine, list *li
 	r := x.contextRequest
 	r.MaxTokens, r.Alone, r.End = cmp.Or(r.MaxTokens, s.maxTokens), x.alone, func() { end(errCollided) }
 	if path, estimate := x.path, x.promptEstimate; r.Choices > 0 {
-		r.CountPrompt = func(ctx context.Context) int { return countPrompt(ctx, control, path, body, estimate) }
+		r.CountPrompt = func(ctx context.Context) int { // Without an answer, it guesses as the scheduler does.
+			return cmp.Or(countPrompt(ctx, control, path, body).Likely, estimate*3/2)
+		}
 	}
 	claim, err := s.ledger.Acquire(ctx, r)
 	if err != nil {
@@ -100,17 +105,15 @@ func (x *exchange) claimContext(ctx context.Context, e endpoint.Engine, list *li
 	return ctx, func() { claim.Release(); end(nil) }, nil
 }
 
-// countPrompt asks the engine for the length of a prompt. Without an answer, it guesses as the scheduler does.
-func countPrompt(ctx context.Context, control engine.LlamaSlots, path string, body payload, estimate int) int {
+// countPrompt asks the engine for the length of a prompt.
+func countPrompt(ctx context.Context, control engine.LlamaSlots, path string, body payload) engine.PromptLength {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
-	if body.size <= 2*maxHeldBody { // A larger one is mostly media.
-		text, _ := io.ReadAll(body.open()) // If its request has ended, the count no longer matters.
-		if n, ok := control.CountPrompt(ctx, path, text); ok {
-			return n
-		}
+	if body.size > maxCountedBody {
+		return engine.PromptLength{}
 	}
-	return estimate * 3 / 2
+	text, _ := io.ReadAll(body.open()) // If its request has ended, the count no longer matters.
+	return control.CountPrompt(ctx, path, text)
 }
 
 // limit returns the length to which the request's answer is cut beside others, or 0.
