@@ -243,6 +243,7 @@ func (l *workerLink) engineEvent(s protocol.Status) event.EngineObserved {
 			CanSleepMidRequest:   s.CanSleepMidRequest,
 			CanReloadWeights:     s.CanReloadWeights,
 			CanRestOnDisk:        s.CanRestOnDisk,
+			Preempts:             s.Preempts,
 			RoundsUpPinnedMemory: s.RoundsUpPinnedMemory,
 		},
 		GPUMiB:      s.GPUMiB,

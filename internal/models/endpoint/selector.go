@@ -169,6 +169,7 @@ func (t *Ticket) setTarget(name string, r selector.Request, skipped []selector.S
 	s.choice.Store(next)
 	s.failure, s.queuedAt = "", now
 	t.Model, t.arrival.Model, t.fellBack = m, m.engineName(), false
+	t.arrival.Movable = len(others) > 0 && r.Patience >= 0 && !s.hasMoved
 
 	if !s.OnlyCounts {
 		e.conversations.Record(now, s.Turn, name)
@@ -231,7 +232,8 @@ func (t *Ticket) move(name string, r selector.Request, left selector.Skip) {
 		return
 	}
 	t.withdraw()
-	t.selection.hasMoved = t.setTarget(name, r, []selector.Skip{left})
+	t.selection.hasMoved = true
+	t.setTarget(name, r, []selector.Skip{left})
 	if !isHeld {
 		t.queue()
 	}

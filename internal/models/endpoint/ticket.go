@@ -67,6 +67,7 @@ type Engine struct {
 	// These say how the engine was started. KVTokens is 0 if it has sized its cache itself.
 	Command, Env []string
 	KVTokens     int
+	Preempts     bool // see engine.Kind.Preempts
 
 	LoRA    engine.LoRA           // as the engine was started
 	Adapter *engine.LoadedAdapter // that the request must select; nil for the base model
@@ -212,6 +213,7 @@ func (l *workerLink) address(s *engineSlot, client http.RoundTripper) Engine {
 		Command:      s.Command,
 		Env:          s.Env,
 		KVTokens:     s.KVTokens,
+		Preempts:     statusOf(l.report, s.ReplicaName).Preempts,
 
 		SeparatesSlots: separatesSlots(s.Launch),
 	}

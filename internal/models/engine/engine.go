@@ -147,6 +147,7 @@ type Abilities struct {
 	CanSleep           bool
 	CanSleepMidRequest bool // it sleeps with requests in flight, and finishes them after it wakes
 	CanReloadWeights   bool
+	Preempts           bool     // see Kind.Preempts
 	CanRestOnDisk      bool     // see Kind.SleepToDisk
 	CanTryLoader       bool     // see Kind.TryLoader
 	Models             []string // model and adapter names that it already serves

@@ -35,6 +35,7 @@ type exchange struct {
 	client        *client
 	ticket        *endpoint.Ticket // the request's handle in the model scheduler
 	mediaEdits    []mediaEdit      // that prepare found to be needed
+	hasMedia      bool             // in any form
 	mediaInlined  bool             // the body has had its edits
 	withURLs      *request         // the body before its media were fetched; nil if none were
 	media         *mediaFile       // nil unless the body refers to it

@@ -226,6 +226,7 @@ func (f *mediaFinder) source(value []byte, ofText bool, depth int) {
 		if name == "content" {
 			f.parts(field, depth+1)
 		}
+		f.x.hasMedia = f.x.hasMedia || name == "data" && !ofText
 		if name != "url" || ofText {
 			continue
 		}
@@ -245,6 +246,7 @@ func (f *mediaFinder) media(value []byte, family string, form mediaForm, depth i
 		return
 	}
 	if value[0] == '"' {
+		f.x.hasMedia = true
 		f.reference(value, family, form)
 	}
 	for element := range skimElements(value) {

@@ -1,6 +1,7 @@
 package openai
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -43,6 +44,7 @@ func (x *exchange) describeContextRequest(promptEstimate int) {
 		Streams:     q.stream,
 	}
 	r.Limitable = r.Choices == 1
+	r.Pausable = r.Choices == 1 && !x.hasMedia && !bytes.Contains(q.json.fields["prompt"], []byte(`"multimodal_data"`))
 	for _, name := range maxTokensFields() { // If they disagree, a limit might lengthen the answer.
 		n := q.maxNumber(name)
 		r.Limitable = r.Limitable && (n == 0 || n == r.MaxTokens)
@@ -91,6 +93,7 @@ func (x *exchange) claimContext(ctx context.Context, e endpoint.Engine, list *li
 	ctx, end := context.WithCancelCause(ctx)
 	r := x.contextRequest
 	r.MaxTokens, r.Alone, r.End = cmp.Or(r.MaxTokens, s.maxTokens), x.alone, func() { end(errCollided) }
+	r.Pausable = r.Pausable && e.Preempts
 	if path, estimate := x.path, x.promptEstimate; r.Choices > 0 {
 		r.CountPrompt = func(ctx context.Context) int { // Without an answer, it guesses as the scheduler does.
 			return cmp.Or(countPrompt(ctx, control, path, body).Likely, estimate*3/2)

@@ -104,11 +104,11 @@ func (w *world) directive(d *datadriven.TestData) error {
 		w.step(event.UnloadModel{Model: args[0]})
 	case "idle":
 		w.logf("idle workers: %v", w.s.IdleWorkers(w.now, 10*time.Second))
-	case "ask", "load": // MODEL ID... [prompt=] [conversation=] [worker=] [whole] [backlog] [unpausable] [then=DURATION]
+	case "ask", "load": // MODEL ID... [prompt=] [conversation=] [worker=] [whole] [backlog] [unpausable] [movable] [then=DURATION]
 		for i := 1; i < len(args) && id(i) != 0; i++ {
 			w.clients[event.RequestID(id(i))] = &client{model: args[0], queued: w.now, patient: d.Cmd == "load" || o.has("whole") || o.has("backlog")}
 			w.step(event.RequestArrived{Request: event.RequestID(id(i)), Model: args[0], PromptTokens: int(o.number("prompt", 0)), IsLoadCommand: d.Cmd == "load", NeedsCurrent: d.Cmd == "load",
-				Unstreamed: o.has("whole") || o.has("backlog"), Backlog: o.has("backlog"), CannotPause: o.has("unpausable"),
+				Unstreamed: o.has("whole") || o.has("backlog"), Backlog: o.has("backlog"), CannotPause: o.has("unpausable"), Movable: o.has("movable"),
 				AffinityKey: uint64(o.number("conversation", 0)), Worker: event.WorkerID(o.number("worker", 0))})
 		}
 	case "tokens": // ID COUNT [reserve=DURATION]
@@ -175,7 +175,7 @@ func parseModel(words []string) truth {
 	o := parseOptions(words[1:])
 	m := truth{gpuMiB: o.number("gpu", 30) << 10, residueMiB: 1536, sleeperMiB: o.number("ram", 16) << 10, loadedMiB: o.number("loaded", 0) << 10,
 		start: o.duration("start", 10*time.Second), transfer: o.duration("transfer", time.Second),
-		Abilities: event.Abilities{CanSleep: o.has("sleeps") || o.has("pauses"), CanSleepMidRequest: o.has("pauses"), CanRestOnDisk: o.has("disk"), CanReloadWeights: o.has("family")}}
+		Abilities: event.Abilities{CanSleep: o.has("sleeps") || o.has("pauses"), CanSleepMidRequest: o.has("pauses"), CanRestOnDisk: o.has("disk"), CanReloadWeights: o.has("family"), Preempts: o.has("preempts")}}
 	m.Model = event.Model{Name: words[0], Class: event.Class{Name: o["class"], Milli: int(o.number("milli", 1000))}, FallbackClasses: strings.Fields(strings.ReplaceAll(o["guest"], "+", " ")), Family: o["family"], Launch: o["program"],
 		Parallel: int(o.number("parallel", 0)), MaxReplicas: int(o.number("copies", 0)), MinReplicas: int(o.number("min", 0)), Pinned: o.has("pinned"),
 		TTL: o.duration("ttl", 0), QueueTimeout: o.duration("patience", 0), RunByDaemon: o.has("external"), OnePerHost: o.has("named"), OnTrial: o.has("trial"), PastRequests: o.number("demand", 0),

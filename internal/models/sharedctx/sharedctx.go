@@ -10,6 +10,8 @@
 //
 // Both rest on the engine's batching: in each step, every running answer grows by one token.
 //
+// Newer builds pause some requests instead, and recompute them later. Those make way by themselves, so they take no part.
+//
 // A request that is alone costs nothing. Otherwise its prompt may be counted, and the engine is polled.
 package sharedctx
 
@@ -46,6 +48,7 @@ type Request struct {
 	Choices     int                       // 0 if it generates nothing
 
 	Streams   bool
+	Pausable  bool   // the engine pauses it when the context is full
 	Limitable bool   // its caller can impose Claim.Limit
 	Alone     bool   // it has collided before
 	End       func() // ends a stream that must make way
@@ -97,6 +100,9 @@ func New(size int, slots func(context.Context) []engine.BusySlot) *Ledger {
 func (l *Ledger) Acquire(ctx context.Context, r Request) (*Claim, error) {
 	c := &Claim{Request: r, ledger: l, longest: min(cmp.Or(r.MaxTokens, longestAnswer), l.size)}
 	c.prompt.Store(int64(r.PromptBound))
+	if r.Pausable && !r.Alone {
+		return c, nil
+	}
 	select {
 	case l.turn <- struct{}{}:
 		defer func() { <-l.turn }()
@@ -117,6 +123,9 @@ func (l *Ledger) Acquire(ctx context.Context, r Request) (*Claim, error) {
 
 // Release ends a claim. It may be called again.
 func (c *Claim) Release() {
+	if c.Pausable && !c.Alone {
+		return
+	}
 	l := c.ledger
 	l.change(func() { l.running = slices.DeleteFunc(l.running, func(other *Claim) bool { return other == c }) })
 	select {

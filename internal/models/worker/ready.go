@@ -110,7 +110,9 @@ func (p *process) awaitReady(ctx context.Context, misconfigTimeout time.Duration
 	if err != nil || p.kind.Inspect == nil {
 		return abilities, err
 	}
-	return p.kind.Inspect(ctx, p.client, p.command), ctx.Err()
+	abilities = p.kind.Inspect(ctx, p.client, p.command)
+	abilities.Preempts = p.kind.Preempts(ctx, p.client, p.command)
+	return abilities, ctx.Err()
 }
 
 // awaitHealthy polls the engine until it is healthy. It gives up early if the engine has looked misconfigured at every

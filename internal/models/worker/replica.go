@@ -300,6 +300,7 @@ func (w *worker) status(r *replica) protocol.Status {
 	} else {
 		s.Version, s.CanReloadWeights = r.abilities.Version, r.abilities.CanReloadWeights
 		s.RoundsUpPinnedMemory = r.roundsUpPinnedMemory
+		s.Preempts = r.abilities.Preempts
 		s.CanSleep = w.o.FakeGPUs || r.abilities.CanSleep || w.canCheckpoint(r)
 		s.PauseCheck = w.pauseCheck(r)
 		s.CanSleepMidRequest = w.o.FakeGPUs || s.PauseCheck.AllowsPause() && r.refusedRevision == 0

@@ -201,6 +201,8 @@ type (
 		CannotPause bool
 		// NeedsCurrent keeps it from engines of earlier revisions.
 		NeedsCurrent bool
+		// Movable says that a selector can give it another model, for as long as no engine has it.
+		Movable bool
 	}
 	// TokensGenerated reports the tokens that a request has produced since the last report.
 	TokensGenerated struct {

@@ -94,6 +94,7 @@ type Abilities struct {
 	CanSleepMidRequest bool // it can sleep with requests in flight
 	CanRestOnDisk      bool // it can sleep without a copy in host memory, and read its weights again to wake
 	CanReloadWeights   bool // it can load the weights of another model of its family
+	Preempts           bool // it pauses a request when its KV cache is full, although cost.Model.FailsWhenKVFull is set
 
 	RoundsUpPinnedMemory bool // PyTorch rounds up its pinned buffers, so sleeping takes up to twice its weights in host memory
 }

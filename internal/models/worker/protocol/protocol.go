@@ -284,6 +284,8 @@ type Status struct {
 	CanSleepMidRequest bool   `json:"pauses,omitempty"`  // it can sleep with requests in flight, and finish them later
 	CanReloadWeights   bool   `json:"reloads,omitempty"` // it can load other weights (Engine.ReloadFrom)
 
+	Preempts bool `json:"preempts,omitempty"` // see engine.Kind.Preempts
+
 	// RoundsUpPinnedMemory says that the engine's PyTorch rounds up its page-locked host buffers, so that sleeping
 	// takes up to twice the size of the weights in host memory.
 	RoundsUpPinnedMemory bool `json:"rounds_pinned,omitempty"`
