@@ -23,6 +23,9 @@ type Command struct {
 	// OffloadMiB is how much of Setup.OffloadMiB the engine was given. It excludes Options.HostKVMiB.
 	OffloadMiB int64
 
+	// DiskCache is a directory that must be made for it on the host, or "". A relative one begins at its working directory.
+	DiskCache string
+
 	SizesItself bool       // it chooses its KV cache, although Memory.KVMiB is set
 	FastLoader  FastLoader // the one that it runs with
 
@@ -66,6 +69,9 @@ type Setup struct {
 
 	// MaxSequences is the most concurrent requests that an earlier start said its KV cache allows, or 0.
 	MaxSequences int
+
+	// DiskCacheName names its directory below the user's --cache-disk. With "", that is left as it is.
+	DiskCacheName string
 
 	// Label is KEY=VALUE, by which the engine's container is found.
 	Label string
@@ -124,6 +130,9 @@ func (k Kind) prepareEngine(c *Command, s Setup) error {
 	c.dropRejectedGuessedOptions() // Remove generated options that an earlier start rejected.
 	if s.ContextLimit > 0 && k.ContextOption != "" {
 		c.Args = append(withoutOptions(c.Args, k.ContextOption), k.ContextOption, strconv.Itoa(s.ContextLimit))
+	}
+	if k.SharedContext {
+		useOwnDiskCache(c, s.DiskCacheName)
 	}
 	err := k.prepare(c, s)
 	c.engineArgs = c.Args

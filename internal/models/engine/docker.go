@@ -51,10 +51,14 @@ func (c *Container) prepare(k Kind, outer Command, s Setup) (Command, error) {
 		if c.run.has("--env-file") { // It may set MAX_JOBS, which -e would override.
 			s.HostFreeMiB = 0
 		}
+		if k.DiskCache(outer.Args, outer.Env) == "" { // No directory can be made in a volume.
+			s.DiskCacheName = ""
+		}
 		inner.Args = withAddress(command, host)
 		if err := k.prepareEngine(&inner, s); err != nil {
 			return outer, err
 		}
+		inner.DiskCache = c.hostDirectory(inner.DiskCache)
 		inner.Args = append(launcher, inner.Args[implied:]...)
 		options = append(options, c.storageOptions(inner, outer.getenv("HOME"))...)
 	} else {

@@ -41,6 +41,7 @@ type process struct {
 	command         engine.Command
 	healthPath      string
 	texts           []engine.Text
+	hasDiskCache    bool
 	port            int
 	portReservation io.Closer // keeps other workers off the port
 	client          *engine.Client
@@ -79,6 +80,7 @@ func (w *worker) launch(ctx context.Context, e protocol.Engine, setup engine.Set
 	if err != nil {
 		return nil, err
 	}
+	setup.DiskCacheName = engine.DiskCacheName(e.APIKey, fmt.Sprint(e.Launch, " ", p.uid()))
 	err = people.As(p.user, func() error { return p.writeFiles(setup) })
 	if err = cmp.Or(err, ctx.Err()); err == nil {
 		started := make(chan error)

@@ -43,11 +43,12 @@ func (p *process) prepare(setup engine.Setup) (err error) {
 	if p.command, err = p.kind.Prepare(p.command, setup); err != nil {
 		return err
 	}
+	p.hasDiskCache = p.command.HasDiskCache()
 	if call == "" {
 		if kept.script != nil {
 			kept.files["script"], p.command.Args = wrapper.Restore(p.command.Args, path, kept.script[0])
 		}
-		return nil
+		return makeDiskCache(p.command, p.dir, setup.Key, p.uid())
 	}
 
 	// The traced command has shown which files and options the engine will get. The launcher prepares the real one.
@@ -87,6 +88,9 @@ func execPrepared(c engine.Command) error {
 		c.Dir, c.Env = order.Dir, append(c.Env, order.Env...)
 		c.Args = withCopies(c.Args, order.Copies)
 		if c, err = kind.PrepareCall(c, order.Setup); err != nil {
+			return err
+		}
+		if err := makeDiskCache(c, "", order.Setup.Key, os.Geteuid()); err != nil {
 			return err
 		}
 		c.Args = expand(c.Args, "PORT", program.Getenv(c.Env, "PORT"))

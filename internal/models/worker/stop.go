@@ -36,6 +36,9 @@ func (w *worker) stop(r *replica, cause error) {
 		to: phase.Cold, timeout: switchTimeout,
 		do: func(ctx context.Context) error {
 			p.rememberPIDs(append(p.pids(), p.containerPIDs()...)...)
+			if ready && cause == nil {
+				p.saveDiskCache()
+			}
 			p.stop(ready) // an engine that is starting has no requests to finish
 			if !w.awaitRelease(ctx, r) {
 				p.output.note("its GPU memory is still in use %s after its end", releaseTimeout)

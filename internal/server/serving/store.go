@@ -133,7 +133,8 @@ func (st *store) ensureTenant(ctx context.Context) error {
 
 func (st *store) deleteModel(ctx context.Context, name string) error {
 	var tenants []string
-	if def := catalog.Find(st.all(), name); def != nil {
+	removed := catalog.Find(st.all(), name)
+	if def := removed; def != nil {
 		if base := catalog.Find(st.all(), def.Base); base != nil && len(def.Tenants) == 0 { // An adapter inherits them.
 			def = base
 		}
@@ -142,6 +143,9 @@ func (st *store) deleteModel(ctx context.Context, name string) error {
 	_, err := st.Loop.Apply(ctx, engine.SetModelDefinition{Name: name}) // Without a definition, this deletes the model.
 	if err == nil {
 		st.onDelete(name, tenants)
+	}
+	if err == nil && removed != nil {
+		st.removeDiskCache(*removed)
 	}
 	return err
 }
