@@ -16,7 +16,6 @@ import openai
 def ask(chat: openai.OpenAI, claude: anthropic.Anthropic) -> dict[str, str]:
     """Returns the models by request ID, and checks that each response's header agrees with its body."""
     request: Any = {"model": "chat", "messages": [{"role": "user", "content": "What is a GPU?"}], "max_tokens": 4}
-    # A sampled first token can be a part of a character, and llama.cpp then leaves out Anthropic's message_start.
     request["extra_body"] = {"temperature": 0}
     answers: dict[str, str] = {}
 
