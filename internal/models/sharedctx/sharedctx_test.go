@@ -194,3 +194,20 @@ func TestDrawnChats(t *testing.T) {
 		t.Errorf("the draws are too mild: %d ended, and %d were repeated", ends, repeats)
 	}
 }
+
+func TestPausableRequestsTakeNoPart(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := New(1000, func(context.Context) []engine.BusySlot { return nil })
+		admits := func(pausable bool) bool {
+			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+			defer cancel()
+			end := func() { t.Error("a stream was ended") }
+			_, err := l.Acquire(ctx, Request{PromptBound: 900, Choices: 1, Streams: true, Pausable: pausable, End: end})
+			return err == nil
+		}
+		got := []bool{admits(true), admits(true), admits(false), admits(false), admits(true)}
+		if want := []bool{true, true, true, false, true}; !slices.Equal(got, want) {
+			t.Errorf("admitted %v, want %v", got, want)
+		}
+	})
+}
