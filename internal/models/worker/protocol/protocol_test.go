@@ -21,7 +21,7 @@ const (
 		`"from":"f","weights":"/w","start":6,"silence":7,"stall":8,"asked":9}],"end":true,"limit_mib":10}`
 	report1 = `{"revision":7,"protocol":1,"engines":[{"model":"m","state":"asleep","changes":"cold","asked":1,"why":"w",` +
 		`"port":2,"took":3,"gpu_mib":4,"main_mib":5,"kv_mib":6,"suspended":true,"stalled":true,"version":"v","sleeps":true,` +
-		`"pauses":true,"reloads":true,"rounds_pinned":true,"started_as":"s","permanent":true,"out_of_memory":true,` +
+		`"pauses":true,"reloads":true,"preempts":true,"rounds_pinned":true,"started_as":"s","permanent":true,"out_of_memory":true,` +
 		`"need_kv_mib":7,"adapters":[{"name":"a","path":"/a","id":"i","why":"w"}]}],"leave":"2026-01-02T03:04:05Z",` +
 		`"main_mib":8,"main_free_mib":9,"gpu_mib":10,"freezes":true}`
 )
