@@ -28,11 +28,14 @@ func (x *exchange) lengthCheck(e endpoint.Engine, list *listing) func(context.Co
 	if err != nil { // It comes again when the request is sent.
 		return nil
 	}
-	path, model, estimate := x.path, x.model.Name, x.promptEstimate
+	path, model, textBytes := x.path, x.model.Name, int(body.size)
+	if x.hasMedia {
+		textBytes = 4 * x.promptEstimate
+	}
 	return func(ctx context.Context) error {
 		tokens := countPrompt(ctx, slotControl(e), path, body).Least
 		if body.size > maxCountedBody {
-			tokens = estimate / 8 // Hardly any text has over 32 bytes a token.
+			tokens = textBytes / 32 // Hardly any text has over 32 bytes a token.
 		}
 		if tokens < list.contextLength { // The engine needs room for one more (update_slots in tools/server/server-context.cpp).
 			return nil

@@ -38,7 +38,7 @@ func (x *exchange) describeContextRequest(promptEstimate int) {
 		return
 	}
 	r := sharedctx.Request{
-		PromptBound: 4*promptEstimate + templateBound, // A token has at least a byte.
+		PromptBound: len(q.raw) + templateBound, // A token has at least a byte.
 		MaxTokens:   q.maxNumber(maxTokensFields()...),
 		Choices:     max(q.maxNumber("n", "n_cmpl"), 1),
 		Streams:     q.stream,
