@@ -165,8 +165,6 @@ func TestSelectorFallsBackBeforeTheFirstByte(t *testing.T) {
 
 func TestSelectorFallsBackFromAnErrorWithStatus200(t *testing.T) {
 	const fault, role = `{"error":{"message":"no capacity","code":429}}`, `data: {"choices":[{"delta":{"role":"assistant","content":""}}]}~~`
-	w := start(t, 2, selectorOf("none", "big", "small"), target("big"), target("small"))
-	w.wake("big", "small")
 	for _, c := range []struct{ big, small, want string }{
 		{"data: " + fault + "~~data: [DONE]~~", "", "200 small big: failed"},
 		{": ping~~" + role + "data: " + fault + "~~", "", "200 small big: failed"},
@@ -175,6 +173,7 @@ func TestSelectorFallsBackFromAnErrorWithStatus200(t *testing.T) {
 		{`data: {"model":"own","error":{"message":"bad schema","code":400}}~~`, "", "200 big"},
 		{role + `data: {"choices":[{"delta":{"content":"a"}}]}~~data: ` + fault + "~~", "", "200 big"},
 	} {
+		w := start(t, 2, selectorOf("none", "big", "small"), target("big"), target("small")) // An error makes its engine a suspect.
 		body := fmt.Sprintf(`{"model":"chat","stream":%t}`, c.big != fault)
 		outcome, got := w.selected("POST /v1/chat/completions", body, "X-Raw-big", c.big, "X-Raw-small", c.small)
 		unittest.Equal(t, c.big, outcome, c.want)
