@@ -27,7 +27,7 @@ func TestOnlyAModelsOwnDirectoriesAreTouched(t *testing.T) {
 		unittest.Contains(t, "Chmod", os.Chmod(in(dir), 0o750), "")
 		file, err := os.CreateTemp(in(dir), "")
 		unittest.Contains(t, "CreateTemp", err, "")
-		file.Close()
+		unittest.Contains(t, "Close", file.Close(), "")
 	}
 	saved, _ := os.ReadDir(in("a-2"))
 	unittest.Equal(t, "files of two starts", len(saved), 2)

@@ -20,7 +20,7 @@ test -d "$cache" || exit 1
 trap 'kill $!; touch "$cache/saved"; exit' INT
 "$ENGINE" --model m --port "$PORT" & wait
 `
-	unittest.Contains(t, "WriteFile", os.WriteFile(program, []byte(script), 0o700), "") //nolint:gosec // It is a program.
+	unittest.Contains(t, "WriteFile", os.WriteFile(program, []byte(script), 0o700), "")
 	e := mock("llama.cpp", "m", "ENGINE="+os.Args[0])
 	e.Command = []string{program, "--cache-disk", filepath.Join(dir, "kv"), "--port", "$PORT"}
 	h := newHarness(t, Options{FakeGPUs: true})

@@ -263,7 +263,7 @@ func TestOpenPaths(t *testing.T) {
 			t.Errorf("GET %s: got %d with %v, want %d and the headers of every answer", path, a.status, a.header, want)
 		}
 	}
-	if a := w.call("", "GET", "/health", ""); a.status != 200 || string(a.body) != "OK" {
+	if a := w.call("", "GET", "/health", ""); a.status != 200 || a.body != "OK" {
 		t.Errorf("GET /health: got %d and %q, want llama-swap's answer", a.status, a.body)
 	}
 	if a := w.call(w.adminToken, "GET", "/v1/nothing", ""); a.status != 404 {
