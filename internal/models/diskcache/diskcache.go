@@ -36,7 +36,8 @@ func makePrivate(dir string, uid int) error {
 	return os.Chmod(dir, 0o700) //nolint:gosec // It is a directory.
 }
 
-// Remove removes the directories in parent whose names begin with prefix. An engine that still runs then saves nothing.
+// Remove removes the directories in parent whose names begin with prefix. An engine that still runs then saves nothing:
+// see engine.Command.DiskCacheLink.
 func Remove(parent, prefix string) error { return removeExcept(parent, prefix, "") }
 
 func removeExcept(parent, prefix, kept string) error {

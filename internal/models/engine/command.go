@@ -24,7 +24,8 @@ type Command struct {
 	OffloadMiB int64
 
 	// DiskCache is a directory that must be made for it on the host, or "". A relative one begins at its working directory.
-	DiskCache string
+	// DiskCacheTarget is that directory as the engine sees it.
+	DiskCache, DiskCacheTarget string
 
 	SizesItself bool       // it chooses its KV cache, although Memory.KVMiB is set
 	FastLoader  FastLoader // the one that it runs with

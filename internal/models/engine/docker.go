@@ -125,7 +125,7 @@ func mentionsPort(word string) bool { return strings.Contains(word, "PORT") }
 
 // storageOptions gives a known engine its files, shared memory, and caches that outlive the container.
 func (c *Container) storageOptions(inner Command, home string) (options []string) {
-	if len(inner.Files) > 0 {
+	if len(inner.Files) > 0 || inner.DiskCache != "" {
 		options = append(options, "-v", inner.Dir+":"+inner.Dir+":ro,z")
 	}
 	for _, a := range inner.setup.LoRA.All {

@@ -57,6 +57,10 @@ func namedDiskCache(f flags, env []string) (dir string) {
 	return dir
 }
 
+// DiskCacheLink is the path that a prepared command gives its engine, where a link to DiskCacheTarget must be made. llama.cpp
+// would make a removed directory again, for all to read (common/file-lock.cpp), which it cannot do behind a link.
+func (c *Command) DiskCacheLink() string { return filepath.Join(c.Dir, "disk-cache") }
+
 // useOwnDiskCache points a llama.cpp at its own directory, if its user has given it a disk cache.
 func useOwnDiskCache(c *Command, name string) {
 	dir := namedDiskCache(c.userFlags, c.Env)
@@ -64,11 +68,12 @@ func useOwnDiskCache(c *Command, name string) {
 		return
 	}
 	c.DiskCache = filepath.Join(dir, name)
+	c.DiskCacheTarget = c.DiskCache
 	if c.userFlags.has("-cdisk", "--cache-disk") {
-		c.Args = append(withoutOptions(c.Args, "-cdisk", "--cache-disk"), "--cache-disk", c.DiskCache)
+		c.Args = append(withoutOptions(c.Args, "-cdisk", "--cache-disk"), "--cache-disk", c.DiskCacheLink())
 		return
 	}
-	entry := diskCacheVariable + "=" + c.DiskCache // Older builds ignore it, and would reject the flag.
+	entry := diskCacheVariable + "=" + c.DiskCacheLink() // Older builds ignore it, and would reject the flag.
 	if i := slices.Index(c.Args, diskCacheVariable+"="+dir); i >= 0 {
 		c.Args[i] = entry
 	}

@@ -17,15 +17,22 @@ import (
 const saveTimeout = time.Minute
 
 // makeDiskCache makes the directory of a prepared command, if it has one. It runs as the user with uid.
-func makeDiskCache(c engine.Command, workDir, key string, uid int) error {
-	dir := c.DiskCache
+func makeDiskCache(c engine.Command, workDir, key string, uid int) (err error) {
+	dir, target := c.DiskCache, c.DiskCacheTarget
 	if dir == "" {
 		return nil
 	}
-	if !filepath.IsAbs(dir) {
-		dir = filepath.Join(workDir, dir)
+	if !filepath.IsAbs(dir) { // A container's is absolute.
+		if dir, err = filepath.Abs(filepath.Join(workDir, dir)); err != nil {
+			return err
+		}
+		target = dir
 	}
-	return diskcache.Make(dir, engine.DiskCachePrefix(key), uid)
+	if err := diskcache.Make(dir, engine.DiskCachePrefix(key), uid); err != nil {
+		return err
+	}
+	_ = os.Remove(c.DiskCacheLink()) // A script may start its engine again.
+	return os.Symlink(target, c.DiskCacheLink())
 }
 
 // uid is that of the engine's user.

@@ -173,7 +173,7 @@ func (p *process) writeFiles(setup engine.Setup) error {
 		return err
 	}
 	p.output.optional = p.command.Optional
-	if len(p.command.Files) > 0 || p.user != nil {
+	if len(p.command.Files) > 0 || p.user != nil || p.hasDiskCache {
 		// A container may have any user. It mounts the inner directory, which the outer one hides from the host's users.
 		if err := cmp.Or(os.Mkdir(p.scratch, 0o700), os.Mkdir(p.command.Dir, 0o700), os.Chmod(p.command.Dir, 0o755)); err != nil { //nolint:gosec // See above.
 			return err
@@ -185,7 +185,7 @@ func (p *process) writeFiles(setup engine.Setup) error {
 			return err
 		}
 	}
-	return nil
+	return makeDiskCache(p.command, p.dir, setup.Key, p.uid())
 }
 
 // run starts the engine, and sends the outcome to started. It then waits for the engine's exit, because the engine is

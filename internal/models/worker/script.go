@@ -48,12 +48,13 @@ func (p *process) prepare(setup engine.Setup) (err error) {
 		if kept.script != nil {
 			kept.files["script"], p.command.Args = wrapper.Restore(p.command.Args, path, kept.script[0])
 		}
-		return makeDiskCache(p.command, p.dir, setup.Key, p.uid())
+		return nil
 	}
 
 	// The traced command has shown which files and options the engine will get. The launcher prepares the real one.
 	setup.OffloadMiB, setup.Memory.WholeGPU = p.command.OffloadMiB, p.command.SizesItself
 	setup.Kernels, setup.Fallbacks = p.command.Kernels, nil
+	p.command.DiskCache = ""
 	order := launchOrder{p.kind.Name, script.Dir, setup, []string{"PORT=" + strconv.Itoa(p.port)}, kept.copies}
 	if devices := program.Getenv(script.Env, visibleDevices); devices != "" {
 		order.Env = append(order.Env, visibleDevices+"="+devices)
