@@ -26,7 +26,6 @@ type Target struct {
 type Selection struct {
 	Selector *Model
 	Tenant   string // whose models may answer; "" means all
-	Bucket   int    // see selector.Bucket
 	Turn     selector.Turn
 
 	OnlyCounts   bool // it counts tokens, so it follows its conversation but is no turn of it
@@ -36,8 +35,8 @@ type Selection struct {
 // Choice is the target that a request has now.
 type Choice struct {
 	Target
-	IsFirst bool // among the selector's targets that the tenant may use; a model of its split goes before that
-	IsLast  bool // no other is left to try
+	IsFirst bool     // among the selector's targets that the tenant may use; a model of its split goes before that
+	Others  []string // that are left to try
 	Skipped []selector.Skip
 }
 
@@ -54,6 +53,7 @@ type selection struct {
 
 	// Only the loop accesses the remaining fields.
 	Selection
+	bucket     int      // see selector.Bucket
 	previous   string   // see selector.Request
 	tried      []string // targets that have failed the request
 	failure    string   // the reason of the last of those, until the next is chosen
@@ -68,11 +68,12 @@ func (t *Ticket) Select(s Selection) { t.selection = &selection{Selection: s} }
 // Choice returns the request's present target, or nil if none has been chosen yet.
 func (t *Ticket) Choice() *Choice { return t.selection.choice.Load() }
 
-// PassOver reports that the present target has failed the request. The next WaitForEngine chooses among the others.
-func (t *Ticket) PassOver(reason string) {
+// PassOver reports that the present target has failed the request, as would those in ruledOut. The next WaitForEngine
+// chooses among the others.
+func (t *Ticket) PassOver(reason string, ruledOut ...string) {
 	t.e.runInLoop(func() {
 		s := t.selection
-		s.tried, s.failure = append(s.tried, t.Choice().Name), reason
+		s.tried, s.failure = append(append(s.tried, t.Choice().Name), ruledOut...), reason
 		t.withdraw()
 	})
 }
@@ -85,7 +86,7 @@ func (t *Ticket) options() selector.Request {
 		s.Selector = m
 	}
 	s.firstModel = all.FirstTarget(s.Selector, s.Tenant).Name
-	r := selector.Request{Order: selector.Order(s.Selector.Targets, s.Selector.Split, s.Bucket), Previous: s.previous}
+	r := selector.Request{Order: selector.Order(s.Selector.Targets, s.Selector.Split, s.bucket), Previous: s.previous}
 	r.Order = slices.DeleteFunc(r.Order, func(name string) bool {
 		return all.FindTarget(name, s.Tenant) == nil || slices.Contains(s.tried, name)
 	})
@@ -117,12 +118,23 @@ func (t *Ticket) selectTarget() bool {
 	return false
 }
 
+// identify finds the request's conversation, which decides its side of a split.
+func (t *Ticket) identify() {
+	s, e := t.selection, t.e
+	s.Turn.Key = e.conversations.Identify(e.now(), s.Turn)
+	s.bucket = selector.Bucket(s.Turn.Selector, s.Turn.Key)
+	if t.arrival.Backlog { // A batch would push everybody's conversations out of the memory.
+		s.Turn.Messages = 0
+	}
+	s.previous = e.conversations.Previous(e.now(), s.Turn)
+}
+
 // choose reports false if no target is left.
 func (t *Ticket) choose() bool {
 	s, e := t.selection, t.e
 	var skipped []selector.Skip
 	if failed := t.Choice(); failed == nil {
-		s.previous = e.conversations.Previous(e.now(), s.Turn)
+		t.identify()
 	} else {
 		skipped = []selector.Skip{{Target: failed.Name, Reason: s.failure}}
 	}
@@ -146,7 +158,8 @@ func (t *Ticket) setTarget(name string, r selector.Request, skipped []selector.S
 	if m == nil {
 		return false
 	}
-	next := &Choice{Target: Target{name, m}, IsFirst: name == s.firstModel, IsLast: len(r.Order) == 1, Skipped: skipped}
+	others := slices.DeleteFunc(slices.Clone(r.Order), func(other string) bool { return other == name })
+	next := &Choice{Target: Target{name, m}, IsFirst: name == s.firstModel, Others: others, Skipped: skipped}
 	if before := t.Choice(); before != nil { // Each target is listed once, with its latest reason.
 		isOutdated := func(old selector.Skip) bool {
 			return old.Target == name || slices.ContainsFunc(skipped, func(x selector.Skip) bool { return x.Target == old.Target })
@@ -156,6 +169,7 @@ func (t *Ticket) setTarget(name string, r selector.Request, skipped []selector.S
 	s.choice.Store(next)
 	s.failure, s.queuedAt = "", now
 	t.Model, t.arrival.Model, t.fellBack = m, m.engineName(), false
+	t.arrival.Movable = len(others) > 0 && r.Patience >= 0 && !s.hasMoved
 
 	if !s.OnlyCounts {
 		e.conversations.Record(now, s.Turn, name)
@@ -180,14 +194,14 @@ func (e *Endpoint) outlookBy(ask func(work.Time, string) schedule.Outlook, targe
 	if m == nil || e.isUnready(m) {
 		return schedule.Outlook{Wait: math.MaxInt64, Failing: true}
 	}
-	return ask(e.now(), m.engineName())
+	return e.withHolds(m.engineName(), ask(e.now(), m.engineName()))
 }
 
 // moveQueued gives other targets to the requests that selector.Move picks, oldest first. It runs every watchInterval.
 func (e *Endpoint) moveQueued() {
 	var queued []*Ticket
 	for _, t := range e.tickets { // map order is irrelevant: sorted below
-		if t.selection != nil && t.worker == nil && !t.selection.hasMoved {
+		if t.selection != nil && !t.selection.hasMoved && t.isWaiting() {
 			queued = append(queued, t)
 		}
 	}
@@ -200,16 +214,28 @@ func (e *Endpoint) moveQueued() {
 		return known[target]
 	}
 	for _, t := range queued {
-		if e.tickets[t.arrival.Request] == nil || t.worker != nil { // An earlier move has had it refused or dispatched.
+		if e.tickets[t.arrival.Request] == nil || !t.isWaiting() { // An earlier move has had it refused or dispatched.
 			continue
 		}
 		s, r, present := t.selection, t.options(), t.Choice().Name
 		if name, reason := selector.Move(r, present, e.now().Sub(s.queuedAt), outlookOf); name != "" {
-			t.withdraw()
-			s.hasMoved = t.setTarget(name, r, []selector.Skip{{Target: present, Reason: reason}})
-			t.queue()
+			t.move(name, r, selector.Skip{Target: present, Reason: reason})
 			clear(known)
 		}
+	}
+}
+
+// move gives a waiting request another target, unless its hold has just ended.
+func (t *Ticket) move(name string, r selector.Request, left selector.Skip) {
+	isHeld := t.worker != nil && t.engineDelivered
+	if isHeld && !t.EndHold(ErrMoved) {
+		return
+	}
+	t.withdraw()
+	t.selection.hasMoved = true
+	t.setTarget(name, r, []selector.Skip{left})
+	if !isHeld {
+		t.queue()
 	}
 }
 

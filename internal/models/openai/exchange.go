@@ -35,6 +35,7 @@ type exchange struct {
 	client        *client
 	ticket        *endpoint.Ticket // the request's handle in the model scheduler
 	mediaEdits    []mediaEdit      // that prepare found to be needed
+	hasMedia      bool             // in any form
 	mediaInlined  bool             // the body has had its edits
 	withURLs      *request         // the body before its media were fetched; nil if none were
 	media         *mediaFile       // nil unless the body refers to it
@@ -44,6 +45,7 @@ type exchange struct {
 	contextRequest sharedctx.Request
 	promptEstimate int
 	claim          *sharedctx.Claim // nil for any other engine
+	lengthChecked  *endpoint.Model  // see checkWhileQueued
 	alone          bool             // the request has collided with others
 
 	// These depend on the engine that has the request.
@@ -74,7 +76,10 @@ func (x *exchange) proxy(w http.ResponseWriter, arrival event.RequestArrived) er
 	x.beginUsage(arrivalTime(x.r.Context()))
 	x.ticket = x.gateway.Endpoint.NewTicket(x.model, arrival)
 	if x.chooses() {
-		x.beginSelection(arrival.Backlog)
+		x.beginSelection()
+	}
+	if x.chooses() || x.kind().SharedContext {
+		x.ticket.WhileQueued = x.checkWhileQueued
 	}
 	x.client = newClient(w, x.r, &x.gateway.memory.unread)
 	defer x.client.close()

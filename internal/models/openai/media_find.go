@@ -189,7 +189,7 @@ func (f *mediaFinder) parts(value []byte, depth int) {
 			f.media(field, family, asDataURL, depth+1)
 		case name == "content" || name == "output":
 			f.parts(field, depth+1)
-		case name == "source":
+		case name == "source" && (strings.Contains(f.x.path, "/messages") || isImage(value)): // Elsewhere it is the client's metadata.
 			f.source(field, isText(value), depth+1)
 		case name == "uuid" && string(field) != "null" && f.x.kind().Isolation.TrustsMediaUUID:
 			f.add(field, mediaEdit{text: f.x.scoped(field)})
@@ -209,6 +209,16 @@ func isText(block []byte) (is bool) {
 	return is
 }
 
+// isImage reports whether a block is one of Anthropic's pictures, by any duplicate of its type.
+func isImage(block []byte) bool {
+	for name, field := range members(block) {
+		if name == "type" && unquote(field) == "image" {
+			return true
+		}
+	}
+	return false
+}
+
 // source searches the source of one of Anthropic's blocks. No engine fetches the URL of a text or a document.
 func (f *mediaFinder) source(value []byte, ofText bool, depth int) {
 	before := len(f.edits)
@@ -216,6 +226,7 @@ func (f *mediaFinder) source(value []byte, ofText bool, depth int) {
 		if name == "content" {
 			f.parts(field, depth+1)
 		}
+		f.x.hasMedia = f.x.hasMedia || name == "data" && !ofText
 		if name != "url" || ofText {
 			continue
 		}
@@ -235,6 +246,7 @@ func (f *mediaFinder) media(value []byte, family string, form mediaForm, depth i
 		return
 	}
 	if value[0] == '"' {
+		f.x.hasMedia = true
 		f.reference(value, family, form)
 	}
 	for element := range skimElements(value) {

@@ -1,8 +1,11 @@
 package openai
 
 import (
+	"bytes"
+	"cmp"
 	"context"
 	"errors"
+	"hash/crc32"
 	"io"
 	"math/rand/v2"
 	"net/http"
@@ -14,6 +17,7 @@ import (
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/endpoint"
+	"github.com/gpupool/gpupool/internal/models/engine"
 	"github.com/gpupool/gpupool/internal/models/selector"
 )
 
@@ -43,7 +47,7 @@ func (x *exchange) mayReplay() bool {
 		return true
 	}
 	c := x.ticket.Choice()
-	return c.IsLast && len(c.Skipped) == 0
+	return len(c.Others) == 0 && len(c.Skipped) == 0
 }
 
 // selectorServes reports whether any of several models can answer on a path. Vectors, scores and token IDs mean something
@@ -109,11 +113,47 @@ func (x *exchange) keepOriginal() {
 	s.OnlyCounts = !generatesText(x.path)
 	// Plain prompts that begin alike are seldom one conversation, and would all fall on one side of a split.
 	if s.Turn.Messages == 0 && q.json.text("prompt_cache_key") == "" {
-		s.Bucket = rand.IntN(100)
+		s.Turn.Key = rand.Uint64()
 		return
 	}
-	s.Turn.Key = q.affinityKey(x.caller.Tenant)
-	s.Bucket = selector.Bucket(s.Selector.Name, s.Turn.Key)
+	s.Turn.Key, s.Turn.Prefixes = q.affinityKey(x.caller.Tenant), q.prefixKeys(x.caller.Tenant)
+}
+
+// prefixKeys returns selector.Turn.Prefixes. It leaves out the assistant's messages, which clients shorten as they age.
+func (q *request) prefixKeys(tenant string) (keys []uint64) {
+	const maxKeys, mediaBytes = 1024, inlinedMediaBytes // Beyond that, a fetched medium differs from request to request.
+	h, messages := crc32.NewIEEE(), q.json.fields["messages"]
+	_, _ = io.WriteString(h, tenant) // A hash cannot fail.
+	h.Write(q.json.fields["prompt_cache_key"])
+	if messages == nil {
+		messages = q.json.fields["input"]
+	}
+	if bytes.HasPrefix(messages, []byte(`"`)) {
+		h.Write(messages)
+		return []uint64{uint64(h.Sum32())}
+	}
+	for message := range skimElements(messages) {
+		role, content := string(skimField(message, `"role"`)), skimField(message, `"content"`)
+		if role == `"assistant"` || role == `"tool"` {
+			continue
+		}
+		if bytes.HasPrefix(content, []byte(`"`)) {
+			h.Write(content)
+		}
+		for part := range skimElements(content) {
+			for name, value := range members(part) {
+				if name == "text" {
+					h.Write(value)
+				} else if name == "source" || mediaFamily(name) != "" {
+					h.Write(value[:min(len(value), mediaBytes)])
+				}
+			}
+		}
+		if role == `"user"` && len(keys) < maxKeys {
+			keys = append(keys, uint64(h.Sum32()))
+		}
+	}
+	return keys
 }
 
 // countMessages returns the length of a conversation, or 0 for a plain prompt.
@@ -130,11 +170,8 @@ func (q *request) countMessages() (n int) {
 }
 
 // beginSelection hands the choice to the endpoint.
-func (x *exchange) beginSelection(isBacklog bool) {
+func (x *exchange) beginSelection() {
 	s := x.selection
-	if isBacklog { // A batch would push everybody's conversations out of the endpoint's memory.
-		s.Turn.Messages = 0
-	}
 	if readsPrompt(x.path) {
 		x.ticket.Scope, s.StoresScopes = s.Turn.Scope, x.gateway.AddScope != nil
 	}
@@ -160,6 +197,8 @@ func (x *exchange) tryTargets(ctx context.Context) error {
 
 		reason := selector.Lost
 		switch {
+		case errors.Is(err, endpoint.ErrMoved):
+			continue
 		case !errors.Is(err, errEngineLost):
 			reason, x.deliveries = skipReason(asError(err)), lostEngines
 		case x.deliveries > 1:
@@ -193,22 +232,46 @@ func skipReason(e *Error) string {
 }
 
 // isFinal reports whether a client gets its present target's error.
-func isFinal(c *endpoint.Choice, reason string) bool {
-	return reason == "" || c.IsFirst && (c.IsLast || reason == selector.Rejected)
+func (x *exchange) isFinal(reason string, e *Error) bool {
+	c := x.ticket.Choice()
+	isMistake := reason == selector.Rejected && e.Code != codeContextLength
+	return reason == "" || c.IsFirst && (isMistake || len(x.ruledOut(e)) == len(c.Others))
+}
+
+// ruledOut returns the other targets that would fail the request as the present one has: those whose context is no longer.
+func (x *exchange) ruledOut(e *Error) []string {
+	if e.Code != codeContextLength {
+		return nil
+	}
+	c, all := x.ticket.Choice(), x.gateway.Endpoint.Catalogue()
+	tooShort := x.gateway.contextOf(c.Model)
+	return slices.DeleteFunc(slices.Clone(c.Others), func(name string) bool {
+		other := x.gateway.contextOf(all.FindTarget(name, ""))
+		return other == 0 || other > tooShort
+	})
+}
+
+// contextOf returns a model's context length in tokens, or 0 if that is unknown.
+func (g *Gateway) contextOf(m *endpoint.Model) int {
+	if m == nil {
+		return 0
+	}
+	return cmp.Or(g.ContextLength(m.Name), m.ListedContext)
 }
 
 // passOver leaves the present target after its error. It returns the error for the client if no other is to be tried.
 func (x *exchange) passOver(reason string, err error) error {
-	s, c := x.selection, x.ticket.Choice()
+	s, c, e := x.selection, x.ticket.Choice(), asError(err)
+	ruledOut := x.ruledOut(e)
 	switch {
-	case isFinal(c, reason):
+	case x.isFinal(reason, e):
 		return err
 	case c.IsFirst:
 		s.first, s.firstError = c.Target, err
-	case c.IsLast:
+	case len(ruledOut) == len(c.Others):
 		return x.giveUp(reason, err)
 	}
-	x.ticket.PassOver(reason)
+	x.ticket.PassOver(reason, ruledOut...)
 	return nil
 }
 
@@ -235,7 +298,7 @@ func (x *exchange) waitForTarget(ctx context.Context) (endpoint.Engine, error) {
 		if c := x.ticket.Choice(); c != nil {
 			x.setTarget(c.Target)
 		}
-		switch {
+		switch checked, isChecked := errors.AsType[*Error](err); {
 		case err == nil:
 			return e, x.checkKey()
 		case ctx.Err() != nil, errors.Is(err, endpoint.ErrStopped):
@@ -244,6 +307,8 @@ func (x *exchange) waitForTarget(ctx context.Context) (endpoint.Engine, error) {
 		case errors.Is(err, endpoint.ErrNewScope) && entered != x.selection.target.Name:
 			entered = x.selection.target.Name
 			err = x.gateway.AddScope(ctx, x.base().Name, x.caller)
+		case isChecked: // The error is not the scheduler's; see checkWhileQueued.
+			err = x.passOver(skipReason(checked), err)
 		default:
 			err = x.passOver(selector.Refused, x.publicRefusal(err))
 		}
@@ -275,19 +340,28 @@ func (x *exchange) prepareForTarget() error {
 }
 
 // holdBack returns an engine's error if the client must not get it yet, or nil if the response is to be relayed.
-func (x *exchange) holdBack(resp *http.Response) *Error {
-	if !x.chooses() || resp.StatusCode < http.StatusBadRequest {
+func (x *exchange) holdBack(ctx context.Context, e endpoint.Engine, resp *http.Response) error {
+	if !x.chooses() || x.mayReplay() {
 		return nil
 	}
-	if isFinal(x.ticket.Choice(), skipReason(&Error{Status: resp.StatusCode, fromEngine: true})) {
+	failure, err := x.peekFailure(resp)
+	switch {
+	case err != nil:
+		x.reportFailure(ctx, e, "its response ended in an error")
+		return errors.Join(errEngineLost, err)
+	case resp.StatusCode >= http.StatusBadRequest:
+		failure = parseEngineError(resp.StatusCode, peekError(resp))
+	}
+	if failure == nil || x.isFinal(skipReason(failure), failure) {
 		return nil
 	}
-	body, _ := io.ReadAll(io.LimitReader(resp.Body, maxErrorBytes)) // The status alone decides.
-	e := parseEngineError(resp.StatusCode, body)
+	if resp.StatusCode == http.StatusOK && engine.IsFault(failure.Status) {
+		x.reportFailure(ctx, e, "its response began with an error")
+	}
 	if seconds, err := strconv.ParseUint(resp.Header.Get("Retry-After"), 10, 31); err == nil {
-		e.RetryAfter = time.Duration(seconds) * time.Second
+		failure.RetryAfter = time.Duration(seconds) * time.Second
 	}
-	return e
+	return failure
 }
 
 // noteSkips adds the skipped targets to the usage of a request that has ended.

@@ -21,8 +21,8 @@ import (
 )
 
 // targetDouble is a mock engine that echoes a request's parameters. The header X-Fault-NAME makes the engine of that name
-// return a status, or end before or after its first byte. X-Answer replaces its answer. It is not ready while the
-// file at hold exists.
+// return a status, or end before or after its first byte. X-Answer replaces its answer, and X-Raw-NAME, in which a
+// tilde ends a line, its whole body. It is not ready while the file at hold exists.
 func targetDouble(name, hold string) {
 	http.HandleFunc("GET /health", func(w http.ResponseWriter, _ *http.Request) {
 		if _, err := os.Stat(hold); err == nil {
@@ -39,7 +39,13 @@ func targetDouble(name, hold string) {
 		w.Header().Set("Content-Type", "application/json")
 		if status, err := strconv.Atoi(fault); err == nil {
 			w.WriteHeader(status)
-			fmt.Fprintf(w, `{"error":{"message":"the fault of %s"}}`, name)
+			fmt.Fprint(w, cmp.Or(r.Header.Get("X-Raw-"+name), `{"error":{"message":"the fault of `+name+`"}}`))
+			return
+		} else if raw := r.Header.Get("X-Raw-" + name); raw != "" {
+			if params["stream"] == true {
+				w.Header().Set("Content-Type", "text/event-stream")
+			}
+			fmt.Fprint(w, strings.ReplaceAll(raw, "~", "\n"))
 			return
 		} else if fault == "die" {
 			os.Exit(3)
@@ -155,6 +161,43 @@ func TestSelectorFallsBackBeforeTheFirstByte(t *testing.T) {
 			})
 		}
 	}
+}
+
+func TestSelectorFallsBackFromAnErrorWithStatus200(t *testing.T) {
+	const fault, role = `{"error":{"message":"no capacity","code":429}}`, `data: {"choices":[{"delta":{"role":"assistant","content":""}}]}~~`
+	for _, c := range []struct{ big, small, want string }{
+		{"data: " + fault + "~~data: [DONE]~~", "", "200 small big: failed"},
+		{": ping~~" + role + "data: " + fault + "~~", "", "200 small big: failed"},
+		{fault, "", "200 small big: failed"},
+		{"data: " + fault + "~~", `data: {"error":"broken"}~~`, "429 big small: failed"},
+		{`data: {"model":"own","error":{"message":"bad schema","code":400}}~~`, "", "200 big"},
+		{role + `data: {"choices":[{"delta":{"content":"a"}}]}~~data: ` + fault + "~~", "", "200 big"},
+	} {
+		w := start(t, 2, selectorOf("none", "big", "small"), target("big"), target("small")) // An error makes its engine a suspect.
+		body := fmt.Sprintf(`{"model":"chat","stream":%t}`, c.big != fault)
+		outcome, got := w.selected("POST /v1/chat/completions", body, "X-Raw-big", c.big, "X-Raw-small", c.small)
+		unittest.Equal(t, c.big, outcome, c.want)
+		unittest.Equal(t, c.big+": has an error", strings.Contains(got.body, `"error"`), !strings.HasPrefix(c.want, "200 small"))
+	}
+}
+
+func TestLongPromptGoesToALongerContext(t *testing.T) {
+	models := []endpoint.Model{selectorOf("none", "small", "same", "big", "tiny")}
+	for name, tokens := range map[string]int{"small": 4096, "same": 4096, "big": 8192, "tiny": 2048} {
+		m := target(name)
+		m.ListedContext = tokens
+		models = append(models, m)
+	}
+	w := start(t, 4, models...)
+	tooLong := func(name string) []string {
+		return []string{"X-Fault-" + name, "400", "X-Raw-" + name, `{"error":{"message":"This model's maximum context length is 10 tokens."}}`}
+	}
+	unittest.Equal(t, "another mistake", w.chat("a", 1, "X-Fault-small", "400"), "400 small")
+	unittest.Equal(t, "too long for the first", w.chat("b", 1, tooLong("small")...), "200 big small: rejected")
+	unittest.Equal(t, "its next turn", w.chat("b", 3), "200 big small: conversation, same: conversation")
+	outcome, got := w.selected("POST /v1/completions", `{"model":"chat"}`, append(tooLong("small"), tooLong("big")...)...)
+	unittest.Equal(t, "too long for all", outcome, "400 small big: rejected")
+	unittest.Contains(t, "its error", got.body, "context_length_exceeded")
 }
 
 // With nothing to fall back on, a request is no worse off than if it had named the model.
@@ -296,6 +339,30 @@ func TestCanaryNeverExceedsItsShare(t *testing.T) {
 		t.Errorf("the canary got %d of %d conversations", n, conversations)
 	}
 	unittest.Equal(t, "it is no stand-in", w.chat(afterAFailure, 1, "X-Fault-big", "500"), "500 big")
+}
+
+func TestCanaryGetsItsShareOfRequestsThatBeginAlike(t *testing.T) {
+	chat := selectorOf("none", "big")
+	chat.Split = map[string]int{"new": 50}
+	w := start(t, 2, chat, target("big"), target("new"))
+	const reply = `,{"role":"assistant","content":"a"},`
+	for what, format := range map[string]string{
+		"worked examples": `"messages":[{"role":"user","content":"example"}` + reply + `{"role":"user","content":"%d"}`,
+		"one cache key":   `"prompt_cache_key":"app","messages":[{"role":"user","content":"%d"}`,
+		"pictures":        `"messages":[{"role":"user","content":[{"text":"Describe it"},{"image_url":{"url":"data:,%d"}}]}`,
+	} {
+		counts := map[string]int{}
+		for i := range 60 {
+			body := `{"model":"chat",` + fmt.Sprintf(format, i)
+			first, _ := w.selected("POST /v1/chat/completions", body+"]}")
+			next, _ := w.selected("POST /v1/chat/completions", body+reply+`{"role":"user","content":"Why?"}]}`)
+			unittest.Equal(t, what+": a follow-up", next, first)
+			counts[first]++
+		}
+		if n := counts["200 new"]; n < 18 || n > 42 {
+			t.Errorf("%s: got %v", what, counts)
+		}
+	}
 }
 
 func TestFailingCanaryIsCounted(t *testing.T) {

@@ -1,6 +1,7 @@
 package openai
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -21,6 +22,9 @@ import (
 // be repeated alone.
 var errCollided = errors.New("the engine's context is full")
 
+// maxCountedBody is the largest body that is read into memory for a count of its prompt. A larger one is mostly media.
+const maxCountedBody = 2 * maxHeldBody
+
 // maxTokensFields limit an answer's length in one API or another.
 func maxTokensFields() []string {
 	return []string{"max_completion_tokens", "max_tokens", "max_output_tokens", "n_predict"}
@@ -34,12 +38,13 @@ func (x *exchange) describeContextRequest(promptEstimate int) {
 		return
 	}
 	r := sharedctx.Request{
-		PromptBound: 4*promptEstimate + templateBound, // A token has at least a byte.
+		PromptBound: len(q.raw) + templateBound, // A token has at least a byte.
 		MaxTokens:   q.maxNumber(maxTokensFields()...),
 		Choices:     max(q.maxNumber("n", "n_cmpl"), 1),
 		Streams:     q.stream,
 	}
 	r.Limitable = r.Choices == 1
+	r.Pausable = r.Choices == 1 && !x.hasMedia && !bytes.Contains(q.json.fields["prompt"], []byte(`"multimodal_data"`))
 	for _, name := range maxTokensFields() { // If they disagree, a limit might lengthen the answer.
 		n := q.maxNumber(name)
 		r.Limitable = r.Limitable && (n == 0 || n == r.MaxTokens)
@@ -59,15 +64,21 @@ func (x *exchange) forwardSharing(ctx context.Context, e endpoint.Engine) error 
 	return err
 }
 
+// sharesContext reports whether the request takes a part of a context that an engine's requests share.
+func (x *exchange) sharesContext(e endpoint.Engine) bool {
+	kind, _ := engine.Find(e.Kind) // An unknown kind does not start.
+	return kind.SharedContext && x.isInference() && readsPrompt(x.path)
+}
+
 // claimContext waits until the request fits into the engine's context, if that is shared, and sets x.claim. The returned
 // context ends if the request must make way.
 func (x *exchange) claimContext(ctx context.Context, e endpoint.Engine, list *listing) (_ context.Context, release func(), err error) {
-	kind, _ := engine.Find(e.Kind) // An unknown kind does not start.
-	if x.claim = nil; !kind.SharedContext || !x.isInference() || !readsPrompt(x.path) {
+	if x.claim = nil; !x.sharesContext(e) {
 		return ctx, func() {}, nil
 	}
 	s, control := x.gateway.slots.get(e.Instance, x.gateway.Endpoint), slotControl(e)
 	s.openLedger.Do(func() {
+		kind, _ := engine.Find(e.Kind) // An unknown kind does not start.
 		o := kind.Options(e.Command, e.Env)
 		size := o.SharedTokens(e.KVTokens, list.contextLength)
 		if size == 0 || x.base().Memory.NoKV {
@@ -77,34 +88,35 @@ func (x *exchange) claimContext(ctx context.Context, e endpoint.Engine, list *li
 	})
 	body, err := x.rewrite(e, list)
 	if err != nil {
-		return ctx, nil, err
+		return ctx, func() {}, err
 	}
 	ctx, end := context.WithCancelCause(ctx)
 	r := x.contextRequest
 	r.MaxTokens, r.Alone, r.End = cmp.Or(r.MaxTokens, s.maxTokens), x.alone, func() { end(errCollided) }
+	r.Pausable = r.Pausable && e.Preempts
 	if path, estimate := x.path, x.promptEstimate; r.Choices > 0 {
-		r.CountPrompt = func(ctx context.Context) int { return countPrompt(ctx, control, path, body, estimate) }
+		r.CountPrompt = func(ctx context.Context) int { // Without an answer, it guesses as the scheduler does.
+			return cmp.Or(countPrompt(ctx, control, path, body).Likely, estimate*3/2)
+		}
 	}
 	claim, err := s.ledger.Acquire(ctx, r)
 	if err != nil {
 		end(nil)
-		return ctx, nil, err
+		return ctx, func() {}, err
 	}
 	x.claim = claim
 	return ctx, func() { claim.Release(); end(nil) }, nil
 }
 
-// countPrompt asks the engine for the length of a prompt. Without an answer, it guesses as the scheduler does.
-func countPrompt(ctx context.Context, control engine.LlamaSlots, path string, body payload, estimate int) int {
+// countPrompt asks the engine for the length of a prompt.
+func countPrompt(ctx context.Context, control engine.LlamaSlots, path string, body payload) engine.PromptLength {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
-	if body.size <= 2*maxHeldBody { // A larger one is mostly media.
-		text, _ := io.ReadAll(body.open()) // If its request has ended, the count no longer matters.
-		if n, ok := control.CountPrompt(ctx, path, text); ok {
-			return n
-		}
+	if body.size > maxCountedBody {
+		return engine.PromptLength{}
 	}
-	return estimate * 3 / 2
+	text, _ := io.ReadAll(body.open()) // If its request has ended, the count no longer matters.
+	return control.CountPrompt(ctx, path, text)
 }
 
 // limit returns the length to which the request's answer is cut beside others, or 0.
