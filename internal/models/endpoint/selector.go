@@ -109,7 +109,7 @@ func (t *Ticket) selectTarget() bool {
 	switch {
 	case e.isUnready(t.Model):
 		t.refuseStart(t.Model.WhyUnready())
-	case s.StoresScopes && t.Scope != "" && base != nil && base.TracksScopes && !base.Scopes.Includes(t.Scope):
+	case s.StoresScopes && base != nil && t.isNewTo(base):
 		t.withdraw()
 		t.respond(reply{err: ErrNewScope})
 	default:

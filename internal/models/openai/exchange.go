@@ -137,6 +137,7 @@ func (x *exchange) answerUnlessEnded() error {
 	ctx, cancel := context.WithCancelCause(x.r.Context())
 	defer cancel(nil)
 	x.ticket.Sender = endpoint.Sender{RequestID: x.caller.RequestID, KeyName: x.caller.KeyName, Arrived: x.usage.Began, Cancel: cancel}
+	x.ticket.Sender.Call = x.caller.Call
 	if x.caller.IsRevoked != nil {
 		defer watchRevocation(ctx, x.caller.IsRevoked, cancel).Stop()
 	}

@@ -21,6 +21,9 @@ import (
 
 // send is one attempt on an engine.
 func (x *exchange) send(ctx context.Context, e endpoint.Engine) error {
+	if err := x.checkEngine(ctx, e); err != nil {
+		return err
+	}
 	x.usage.Worker, x.usage.Engine = e.Worker, e.Name
 	err := x.forwardSharing(ctx, e)
 	if errors.Is(err, errEngineLost) && ctx.Err() == nil {

@@ -103,6 +103,7 @@ func (st *store) save(ctx context.Context, def catalog.Model) error {
 	if def.History.Latest().Number == 1 && catalog.Find(st.all(), def.Name) == nil {
 		def.LogFrom = st.logEnds(ctx, def.Name)
 	}
+	def.Scopes = narrowedScopes(catalog.Find(st.all(), def.Name), &def)
 	b, err := catalog.Encode(def)
 	if err != nil {
 		return err
