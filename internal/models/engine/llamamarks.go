@@ -97,10 +97,24 @@ func (call LlamaSlots) MarkableTemplate(ctx context.Context) (string, error) {
 	if err != nil || props.ToolTemplate != "" { // A template that is given replaces both.
 		return "", err
 	}
+	if addsBOS, err := call.addsBOS(ctx); addsBOS || err != nil {
+		return "", err
+	}
 	if _, err := call.render(ctx, ""); err != nil {
 		return "", err
 	}
 	return props.Template, nil
+}
+
+// addsBOS reports whether the tokenizer begins each prompt with a token of its own. The model reads a mark behind that
+// as text, which has cost it right answers (openai/DESIGN.md).
+func (call LlamaSlots) addsBOS(ctx context.Context) (bool, error) {
+	body, err := call(ctx, http.MethodPost, "/tokenize", []byte(`{"content":"","add_special":true}`))
+	var answer struct {
+		Tokens []int `json:"tokens"`
+	}
+	_ = json.Unmarshal(body, &answer) // It then has none.
+	return len(answer.Tokens) > 0, err
 }
 
 // ShowsMarks reports whether the engine begins a chat with its mark.

@@ -168,7 +168,7 @@ func (rm *resolvedModel) describeScopes(fit *apitype.ModelFit) {
 	case l.Separation == endpoint.Steered:
 		why := "Several tenants send it requests that cannot be marked, such as completions"
 		if rm.Scopes.CannotMark(l.ID) {
-			why = "Several tenants call it, and its chat template cannot be marked"
+			why = "Several tenants call it, and its chats cannot be marked"
 		} else if !rm.Scopes.SeveralUnmarked {
 			why = "Several tenants call it, and its chat template is not known until the next chat"
 		}

@@ -99,7 +99,14 @@ func TestLlamaCPPMarksChats(t *testing.T) {
 }
 
 func TestLlamaCPPWithoutJinjaIsSteered(t *testing.T) {
-	l := newLlamaTeam(t, "--no-jinja", "--chat-template", "llama2")
+	wantSteered(t, newLlamaTeam(t, "--no-jinja", "--chat-template", "llama2"))
+}
+
+func TestLlamaCPPThatAddsBOSIsSteered(t *testing.T) {
+	wantSteered(t, newLlamaTeam(t, "--override-kv", "tokenizer.ggml.add_bos_token=bool:true"))
+}
+
+func wantSteered(t *testing.T, l llamaTeam) {
 	l.ann.hits(chatCompletions, "Hello.")
 	l.bob.hits(chatCompletions, "Hello.")
 	wantScopedHits(l.ann, l.bob, chatCompletions, true /* survivesBob */)
