@@ -24,9 +24,16 @@ func isChat(path string) bool {
 	return slices.ContainsFunc([]string{"/chat/completions", "/responses", "/messages", "/count_tokens", "/input_tokens", "/apply-template"}, ends)
 }
 
-// addMark changes a JSON body if its engine is marked. It overrides the client and the model's presets.
+// addMark changes a JSON body if its engine has marks or tags. It overrides the client and the model's presets.
 func (x *exchange) addMark(body object, e endpoint.Engine) {
-	if !x.base().MarksChats || x.gateway.slots.get(e.Instance, x.gateway.Endpoint).launch.Separation != endpoint.Marked {
+	m := x.base()
+	if !m.MarksChats {
+		return
+	}
+	if separation := x.gateway.slots.get(e.Instance, x.gateway.Endpoint).launch.Separation; separation != endpoint.Marked {
+		if separation == endpoint.Bare && m.Scopes.Tagged && !m.SharesCache {
+			delete(body.fields, "n_cache_reuse") // It would look for the prompt behind the operators' tag.
+		}
 		return
 	}
 	if readsPrompt(x.path) {

@@ -70,6 +70,14 @@ func TestOnlyAnOperatorBesideATenantIsTagged(t *testing.T) {
 	}
 }
 
+func TestNoBodySkipsTheOperatorsTag(t *testing.T) {
+	ann := Caller{Tenant: "ann"}
+	for isTagged, want := range map[bool]string{false: "4", true: ""} {
+		g := llamaGateway(t, endpoint.Scopes{First: ann.TenantScope(), ByTenant: true, Tagged: isTagged}, endpoint.Bare)
+		unittest.Equal(t, "n_cache_reuse", sentField(t, g, ann, "m/v1/chat/completions", `{"n_cache_reuse":4}`, "n_cache_reuse"), want)
+	}
+}
+
 func TestPromptsOfEveryShapeAreRead(t *testing.T) {
 	detokenize := func(_ context.Context, _, _ string, body []byte) ([]byte, error) {
 		return []byte(`{"content":"` + strings.Trim(string(body), `{"tokens:}`) + `"}`), nil
