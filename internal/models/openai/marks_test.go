@@ -94,6 +94,12 @@ func TestPromptsOfEveryShapeAreRead(t *testing.T) {
 		unittest.Contains(t, body, err, "")
 		unittest.Equal(t, body, strings.Join(texts, "|"), want)
 	}
+	unread := `"` + strings.Repeat(`\u0004`, 300) + `0\u001d1\t\n"` // SmolLM2 has no tokens for these bytes.
+	for prompt, want := range map[string]string{unread: "01\t\n", `[` + unread + `,7]`: "01\t\n[7]"} {
+		parsed, _ := parseObject([]byte(`{"prompt":` + prompt + `}`))
+		texts, _ := findPrompts(parsed).texts(t.Context(), detokenize)
+		unittest.Equal(t, "a prompt with control characters", texts, []string{want})
+	}
 	for _, prompt := range []string{`[-4294967291]`, `[4294967301]`, `[1,5.0]`, `[1,5e0]`, `[1,true]`, `[[1,null]]`} { // llama.cpp reads some as 5.
 		parsed, _ := parseObject([]byte(`{"prompt":` + prompt + `}`))
 		_, err := findPrompts(parsed).texts(t.Context(), detokenize)

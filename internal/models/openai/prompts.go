@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"unicode"
 
 	"github.com/gpupool/gpupool/internal/models/engine"
 )
@@ -51,6 +52,7 @@ func findPrompts(body object) (p rawPrompts) {
 		case value[0] == '"': // hasTag has seen all of it.
 			var text string
 			_ = json.Unmarshal(value, &text) // It has been parsed.
+			text = withoutControls(text)
 			p.all = append(p.all, jsonString(text[:min(len(text), maxHead)]))
 		case value[0] == '{':
 			o, _ := parseObject(value) // Likewise.
@@ -67,6 +69,17 @@ func findPrompts(body object) (p rawPrompts) {
 		add(body.fields[name], 0)
 	}
 	return p
+}
+
+// withoutControls removes control characters, except tabs and newlines. Some vocabularies lack them, and llama.cpp then skips
+// them (llm_tokenizer_bpe_session in src/llama-vocab.cpp), so they could hide a mark.
+func withoutControls(text string) string {
+	return strings.Map(func(r rune) rune {
+		if unicode.IsControl(r) && r != '\t' && r != '\n' {
+			return -1
+		}
+		return r
+	}, text)
 }
 
 func isNumber(value []byte) bool { return value[0] == '-' || '0' <= value[0] && value[0] <= '9' }
@@ -101,7 +114,7 @@ func (p rawPrompts) texts(ctx context.Context, control engine.LlamaSlots) (texts
 			if text, pieces, err = nextText(ctx, control, pieces); err != nil {
 				return nil, err
 			}
-			whole.WriteString(text)
+			whole.WriteString(withoutControls(text))
 		}
 		texts = append(texts, whole.String())
 	}
