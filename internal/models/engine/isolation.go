@@ -72,8 +72,11 @@ func (k Kind) NeverPools(command, env []string) bool {
 }
 
 // SharesDiskCache reports whether all launches of a command keep llama.cpp's prompts in one directory. That is so inside
-// sh -c, where gpupool cannot give each its own.
-func SharesDiskCache(command []string) bool {
+// sh -c and in a container's named volume, where gpupool cannot give each its own.
+func SharesDiskCache(command, env []string) bool {
+	if named, hostDir := llamaCPP().findDiskCache(command, env); named != "" && hostDir == "" {
+		return true
+	}
 	return slices.ContainsFunc(WithoutScriptCall(command), func(word string) bool {
 		return strings.Contains(word, " ") && containsAny(word, "--cache-disk", "-cdisk", "LLAMA_ARG_CACHE_DISK=")
 	})

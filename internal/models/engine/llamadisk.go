@@ -28,13 +28,21 @@ func (k Kind) DiskCache(command, env []string) string {
 	if !k.SharedContext {
 		return ""
 	}
+	_, dir := k.findDiskCache(command, env)
+	return dir
+}
+
+// findDiskCache returns the directory as the command names it, and where that is on the host.
+func (k Kind) findDiskCache(command, env []string) (named, hostDir string) {
 	_, args := ScriptCall(command)
 	c := FindContainer(args)
 	if c == nil || c.Image == "" {
-		return namedDiskCache(parseFlags(args, k.isProgram), env)
+		named = namedDiskCache(parseFlags(args, k.isProgram), env)
+		return named, named
 	}
 	args, _, _ = c.engineCommand(k)
-	return c.hostDirectory(namedDiskCache(parseFlags(args, k.isProgram), slices.Concat(env, c.env(env))))
+	named = namedDiskCache(parseFlags(args, k.isProgram), slices.Concat(env, c.env(env)))
+	return named, c.hostDirectory(named)
 }
 
 // hostDirectory returns where a path in the container is on the host, or "" if it is in the container or in a named volume.

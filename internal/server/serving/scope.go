@@ -34,7 +34,7 @@ func (rm *resolvedModel) applyScopes() {
 		return
 	}
 	rm.NeverPools = rm.kind.NeverPools(rm.Command, rm.Env)
-	rm.SharesDiskCache = engine.SharesDiskCache(rm.Command)
+	rm.SharesDiskCache = engine.SharesDiskCache(rm.Command, rm.Env)
 	if rm.SharesCache = rm.DecidesCacheSalt() || rm.kind.SharesRAMCache(rm.Command, rm.Env); !rm.SharesCache {
 		rm.Separate(rm.kind)
 	}
@@ -148,7 +148,7 @@ func narrowedScopes(old, def *catalog.Model) endpoint.Scopes {
 	s := def.Scopes
 	isRemoved := func(tenant string) bool { return !slices.Contains(def.Tenants, tenant) }
 	narrows := old != nil && len(def.Tenants) > 0 && (len(old.Tenants) == 0 || slices.ContainsFunc(old.Tenants, isRemoved))
-	if !narrows || engine.SharesDiskCache(def.WithCommand().Command) {
+	if !narrows || engine.SharesDiskCache(def.WithCommand().Command, def.Env) {
 		return s
 	}
 	if first := parseScope(s.First).Tenant; !s.Several && (first == "" || !isRemoved(first)) {

@@ -29,6 +29,7 @@ func TestLaunchFollowsTheTenants(t *testing.T) {
 	for what, c := range map[string]struct {
 		flags, env     string
 		script         string // replaces the command
+		docker         string // the options of a container in which it runs
 		params         map[string]any
 		stored, before string // the record and the callers of data format 14
 		steps          string // NAME chats, NAME! completes, and for=NAME narrows the model
@@ -47,6 +48,9 @@ func TestLaunchFollowsTheTenants(t *testing.T) {
 		"narrowed to its one tenant":     {steps: "ann for=ann ann"},
 		"narrowed to another":            {steps: "ann for=bob bob", want: "-1"},
 		"narrowed, with a disk":          {script: "llama-server --cache-disk /d", steps: "ann for=bob bob", want: "-marked"},
+		"a disk in a named volume":       {docker: "-v kv:/d", flags: "-cdisk /d", steps: "ann bob!", want: "-separate"},
+		"narrowed, with a named volume":  {docker: "-v kv:/d -e LLAMA_ARG_CACHE_DISK=/d", steps: "ann for=bob bob", want: "-marked"},
+		"a disk of the container's host": {docker: "-v /kv:/d", flags: "-cdisk /d", steps: "ann bob!", want: "-marked"},
 		"the same after an upgrade":      {before: "ann", steps: "ann"},
 		"another after an upgrade":       {before: "ann", steps: "bob", want: "-marked"},
 		"a colleague after an upgrade":   {stored: firstKey, before: "key1", steps: "key2"},
@@ -64,6 +68,9 @@ func TestLaunchFollowsTheTenants(t *testing.T) {
 		spec := apitype.ModelSpec{Name: "m", GPUs: "1", Command: strings.Fields("llama-server " + c.flags), Env: strings.Fields(c.env), SetParams: c.params}
 		if c.script != "" {
 			spec.Engine, spec.Command = "llama.cpp", []string{"sh", "-c", c.script}
+		}
+		if c.docker != "" {
+			spec.Command = strings.Fields("docker run " + c.docker + " ghcr.io/ggml-org/llama.cpp:server -m m.gguf " + c.flags)
 		}
 		def := newStored(spec, nil, nil)
 		must(t, json.Unmarshal([]byte(cmp.Or(c.stored, "{}")), &def.Scopes))
