@@ -8,6 +8,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"net/http"
 	"slices"
 	"strings"
 
@@ -22,6 +23,12 @@ func isChat(path string) bool {
 	path = strings.TrimSuffix(path, "/")
 	ends := func(suffix string) bool { return strings.HasSuffix(path, suffix) }
 	return slices.ContainsFunc([]string{"/chat/completions", "/responses", "/messages", "/count_tokens", "/input_tokens", "/apply-template"}, ends)
+}
+
+// takesPlainPrompts reports whether llama.cpp is known to read the prompts of a path without a mark. Of the other paths that
+// are no chats, only the engine can tell whether it has them.
+func takesPlainPrompts(path string) bool {
+	return !isChat(path) && (generatesText(path) || pools(path) || strings.HasSuffix(path, "/transcriptions"))
 }
 
 // addMark changes a JSON body if its engine has marks or tags. It overrides the client and the model's presets.
@@ -40,10 +47,15 @@ func (x *exchange) addMark(body object, e endpoint.Engine) {
 		body.fields["n_cache_reuse"] = json.RawMessage("0") // That would look for the prompt behind other tenants' marks.
 	}
 	if isChat(x.path) {
-		mac := hmac.New(sha256.New, x.gateway.Secret)
-		mac.Write([]byte("mark " + x.caller.TenantScope()))
-		body.setPath("chat_template_kwargs."+engine.MarkVariable, jsonString(hex.EncodeToString(mac.Sum(nil))[:engine.MarkDigits]+"\n"))
+		body.setPath("chat_template_kwargs."+engine.MarkVariable, jsonString(x.mark()))
 	}
+}
+
+// mark is that of the caller's tenant.
+func (x *exchange) mark() string {
+	mac := hmac.New(sha256.New, x.gateway.Secret)
+	mac.Write([]byte("mark " + x.caller.TenantScope()))
+	return hex.EncodeToString(mac.Sum(nil))[:engine.MarkDigits] + "\n"
 }
 
 // errUnsuitable has a request queued again, for an engine that keeps it apart from other scopes.
@@ -80,6 +92,13 @@ func (x *exchange) inspectMarks(ctx context.Context, s *engineSlots, control eng
 		}
 	}
 	call := &x.caller.Call
+	if !call.Unmarked && !isChat(x.path) {
+		_, err := control(ctx, x.r.Method, x.path, []byte("{}"))
+		if errors.Is(err, errEngineLost) {
+			return err
+		}
+		call.Unmarked = err == nil || asError(err).Status != http.StatusNotFound
+	}
 	isGuarded := isMarked || s.launch.Separation == endpoint.Bare && x.base().Scopes.Tagged
 	if !isGuarded || !call.Unmarked || call.Tenant == endpoint.Operators {
 		return nil
@@ -94,7 +113,8 @@ func (x *exchange) inspectMarks(ctx context.Context, s *engineSlots, control eng
 		return nil
 	}
 	for _, text := range texts {
-		call.HasMark = call.HasMark || isMarked && engine.BeginsWithMark(text, s.bos)
+		isOwn := strings.HasPrefix(text, x.mark()) // as in what /apply-template returns
+		call.HasMark = call.HasMark || isMarked && !isOwn && engine.BeginsWithMark(text, s.bos)
 		call.HasTag = call.HasTag || strings.Contains(text, operatorTag)
 	}
 	return err

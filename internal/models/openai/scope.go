@@ -127,7 +127,7 @@ func (x *exchange) describeCall() {
 	if c.Call = (endpoint.Call{}); !readsPrompt(x.path) {
 		return
 	}
-	c.Call = endpoint.Call{Scope: c.CacheScope(), Tenant: c.TenantScope(), Pools: pools(x.path), Unmarked: !isChat(x.path)}
+	c.Call = endpoint.Call{Scope: c.CacheScope(), Tenant: c.TenantScope(), Pools: pools(x.path), Unmarked: takesPlainPrompts(x.path)}
 	if !m.MarksChats || q.json.fields == nil {
 		return
 	}

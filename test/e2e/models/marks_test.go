@@ -98,6 +98,19 @@ func TestLlamaCPPMarksChats(t *testing.T) {
 	l.wantStarts(3)
 }
 
+func TestHarmlessRequestsKeepTheMarks(t *testing.T) {
+	l := newLlamaTeam(t)
+	for _, c := range []cacheCaller{l.ann, l.bob} {
+		c.hits(chatCompletions, "Hello.")
+		for _, absent := range []string{"/v1/responses/compact", "/v1/moderations"} {
+			unittest.Contains(t, absent, c.call(t.Context(), http.MethodPost, absent, map[string]any{"model": "chat", "input": "a"}, nil), "404")
+		}
+	}
+	l.bob.hits("/completion", l.bob.rendered("His own mark is before this.", nil))
+	unittest.Contains(t, "models show", strings.Join(strings.Fields(l.MustRun("models", "show", "chat")), " "), "begins with its tenant's mark")
+	l.wantStarts(2)
+}
+
 func TestLlamaCPPWithoutJinjaIsSteered(t *testing.T) {
 	wantSteered(t, newLlamaTeam(t, "--no-jinja", "--chat-template", "llama2"))
 }
