@@ -27,8 +27,8 @@ import (
 const (
 	// Version is this worker's Report.ProtocolVersion. The server replaces each worker of an earlier version, so raise
 	// this when a fix must reach running models.
-	Version = 5
-	// OldestVersion is that of the last release's workers, which serve until they are replaced. Older ones are stopped.
+	Version = 6
+	// OldestVersion is that of the oldest workers that serve until they are replaced. Older ones are stopped.
 	OldestVersion = 4
 )
 
