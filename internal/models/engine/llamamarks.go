@@ -103,7 +103,28 @@ func (call LlamaSlots) MarkableTemplate(ctx context.Context) (string, error) {
 	if _, err := call.render(ctx, ""); err != nil {
 		return "", err
 	}
-	return props.Template, nil
+	stamp, err := call.weightsStamp(ctx)
+	if err != nil {
+		return "", err
+	}
+	return stamp + props.Template, nil
+}
+
+// weightsStamp returns the start of a template that renders as nothing, and names the engine's weights by their sizes. A
+// GGUF can be replaced while its template is stored, and a marked engine reports only the template that it was given.
+func (call LlamaSlots) weightsStamp(ctx context.Context) (string, error) {
+	body, err := call(ctx, http.MethodGet, "/v1/models", nil)
+	var answer struct {
+		Data []struct {
+			Meta struct {
+				Vocabulary int64 `json:"n_vocab"`
+				Parameters int64 `json:"n_params"`
+				Bytes      int64 `json:"size"`
+			} `json:"meta"`
+		} `json:"data"`
+	}
+	_ = json.Unmarshal(body, &answer)                            // All weights then have the same stamp.
+	return fmt.Sprintf("{# for %v #}{{ '' }}", answer.Data), err // The expression keeps the comment from trimming a newline.
 }
 
 // addsBOS reports whether the tokenizer begins each prompt with a token of its own. The model reads a mark behind that
@@ -117,10 +138,14 @@ func (call LlamaSlots) addsBOS(ctx context.Context) (bool, error) {
 	return len(answer.Tokens) > 0, err
 }
 
-// ShowsMarks reports whether the engine begins a chat with its mark.
-func (call LlamaSlots) ShowsMarks(ctx context.Context, bos string) (bool, error) {
+// ShowsMarks reports whether the engine begins a chat with its mark, and has the weights that its template came from.
+func (call LlamaSlots) ShowsMarks(ctx context.Context, props LlamaProps) (bool, error) {
+	stamp, err := call.weightsStamp(ctx)
+	if err != nil || !strings.Contains(props.Template, stamp) {
+		return false, err
+	}
 	prompt, err := call.render(ctx, "0123abcd\n")
-	return BeginsWithMark(prompt, bos), err
+	return BeginsWithMark(prompt, props.BOS), err
 }
 
 // render applies the template to a short chat. The engine refuses its tool_choice under --no-jinja

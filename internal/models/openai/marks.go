@@ -135,7 +135,7 @@ func (x *exchange) learnTemplate(ctx context.Context, s *engineSlots, control en
 		var props engine.LlamaProps
 		if props, err = control.Props(ctx); err == nil {
 			s.bos = props.BOS
-			showsMarks, err = control.ShowsMarks(ctx, s.bos)
+			showsMarks, err = control.ShowsMarks(ctx, props)
 		}
 	} else {
 		template, err = control.MarkableTemplate(ctx)
