@@ -88,7 +88,7 @@ func (s *Serving) amendScopes(ctx context.Context, model string, edit func(endpo
 
 // isAdminKey reports whether a Caller.Key is that of the admin token, of root or of the server's own user.
 func isAdminKey(key string) bool {
-	return key == "admin" || key == auth.OwnerOf(0) || key == auth.OwnerOf(uint32(os.Geteuid())) //nolint:gosec // It is a UID.
+	return key == "admin" || key == auth.OwnerOf(0) || key == auth.OwnerOf(uint32(os.Geteuid()))
 }
 
 // byTenant converts a record of data format 14, or an empty one, at the first call since. past has the earlier callers.
@@ -161,11 +161,11 @@ func narrowedScopes(old, def *catalog.Model) endpoint.Scopes {
 func (rm *resolvedModel) describeScopes(fit *apitype.ModelFit) {
 	const remedy = " To avoid that, give each tenant a model of its own with --for, " +
 		"or share the cache with --param cache_salt=shared or llama.cpp's --cache-ram."
-	switch l := endpoint.ParseLaunch(rm.Launch); {
-	case l.Separation == endpoint.Marked:
+	switch l := endpoint.ParseLaunch(rm.Launch); l.Separation {
+	case endpoint.Marked:
 		fit.Summary += " Several tenants call it, so each chat begins with its tenant's mark, which keeps their prompts apart " +
 			"in the cache and can change an answer's wording." + remedy
-	case l.Separation == endpoint.Steered:
+	case endpoint.Steered:
 		why := "Several tenants send it requests that cannot be marked, such as completions"
 		if rm.Scopes.CannotMark(l.ID) {
 			why = "Several tenants call it, and its chats cannot be marked"
