@@ -18,7 +18,7 @@ from unittest import mock
 
 from make_model import SHAPES, write_adapter, write_model
 
-STEPS = ["sleep"] * 3 + ["sleep in stages", "level 2", "reload", "takeover", "adapter", "stray write"]
+STEPS = ["sleep"] * 3 + ["sleep in stages", "sleep while half awake", "level 2", "reload", "takeover", "adapter", "stray write"]
 State = dict[str, bytes]
 
 
@@ -52,6 +52,11 @@ class Engine:
         if step == "sleep":
             self.llm.sleep(1)
             self.llm.wake_up()
+        elif step == "sleep while half awake":
+            self.worker.sleep(1)
+            self.worker.wake_up(["kv_cache"])
+            self.worker.sleep(1)
+            self.worker.wake_up()
         elif step in ("sleep in stages", "level 2"):
             self.llm.sleep(2 if step == "level 2" else 1)
             self.llm.wake_up(["weights"])
@@ -81,8 +86,8 @@ def spoil_host_buffer(engine: Engine) -> None:
     llm = engine.llm.llm_engine
     llm.add_request("waiting", "Hello.", importlib.import_module("vllm").SamplingParams(max_tokens=4))
     llm.engine_core.engine_core.sleep(1, "keep")
-    at, (buffer, held) = next(iter(engine.worker.gpupool_sleep.saved.items()))
-    byte = ctypes.c_uint8.from_address(buffer.data_ptr() + held[0][0] - at)
+    address, pieces = next(iter(engine.worker.gpupool_sleep.pieces.items()))
+    byte = ctypes.c_uint8.from_address(pieces[0].host.data_ptr())
     byte.value ^= 1
     for attempt in "first", "second":
         try:
@@ -95,7 +100,7 @@ def spoil_host_buffer(engine: Engine) -> None:
             raise AssertionError("it woke with spoilt weights")
 
     byte.value ^= 1
-    ctypes.c_uint8.from_address(held[0][0]).value ^= 1
+    ctypes.c_uint8.from_address(address).value ^= 1
     engine.llm.wake_up()
     assert [output for _ in range(8) for output in llm.step()], "the same steps must give tokens after a good wake"
 
@@ -111,8 +116,8 @@ def main() -> None:
         copied.append(nbytes * (src_ptr in engine.allocator.pointer_to_data))
         stock_copy(src_ptr, dst_ptr, nbytes)
 
-    engine.allocator._copy = lambda other: None
-    assert "internals differ" in engine.worker.gpupool_copy_once()
+    with mock.patch.object(engine.allocator, "_create_and_map", lambda other: None):
+        assert "internals differ" in engine.worker.gpupool_copy_once()
     engine.allocator._copy = counting_copy
     stock = list(engine.run(steps))
     stock_bytes = sum(copied)
@@ -127,6 +132,9 @@ def main() -> None:
 
     verdict = engine.worker.gpupool_copy_once()
     assert verdict == "on", verdict
+    link = engine.worker.gpupool_sleep.link
+    save = link.save
+    link.save = lambda pieces: (copied.extend(len(piece.weights) for piece in pieces), save(pieces))
     compare("copy once", True)
     assert sum(copied) < stock_bytes
     spoil_host_buffer(engine)

@@ -12,8 +12,14 @@ import (
 // already. Wrong weights would be far worse than a slow sleep, so this file confines it to options that have been
 // tested, and the extension checks every wake.
 
-//go:embed copyonce.py
-var copyOnceSource string
+var (
+	//go:embed copyonce.py
+	copyOnceSource string
+	//go:embed gpupool_hostcopy.py
+	hostCopySource string
+	//go:embed gpupool_packing.py
+	packingSource string
+)
 
 const (
 	copyOnceModule = "gpupool_copyonce"
@@ -59,6 +65,7 @@ func addCopyOnce(c *Command) {
 		return
 	}
 	c.Files[copyOnceModule+".py"] = copyOnceSource // A script's real command may qualify where its traced one does not.
+	c.Files["gpupool_hostcopy.py"], c.Files["gpupool_packing.py"] = hostCopySource, packingSource
 	if copyOnceObstacle(c.userFlags, c.installed) == "" {
 		c.addOptional(vllmExtension, copyOnceModule+".Extension")
 	}

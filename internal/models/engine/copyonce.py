@@ -1,10 +1,11 @@
 """A worker extension for vLLM, with which a sleep copies only the weights that have changed.
 
-vLLM keeps its host buffers after a wake, but fills them again at each sleep (device_allocator/cumem.py). This skips that
-copy for an allocation that holds only large parameters, if nothing has reloaded them and their checksums are unchanged.
-Buffers, adapters and small scales are always copied. All the rest of a sleep and a wake is vLLM's own code.
+vLLM fills its host buffers again at each sleep (device_allocator/cumem.py). This keeps a copy of its own for each
+allocation that holds only large parameters, and has vLLM discard those. The copy is made again only if something has
+reloaded them, or their checksums have changed. A wake restores each allocation while vLLM maps the next. Buffers, adapters
+and small scales are always copied, by vLLM's own code, as is all the rest of a sleep and a wake.
 
-A later vLLM may treat its host buffers differently, so every wake compares the checksums again, and fails if they differ.
+Every wake compares the checksums again, and fails if they differ.
 
 It is not a --sleep-mode-backend, because vLLM offloads CUDA graphs only under its default one (config/vllm.py).
 Nothing is imported or changed before gpupool calls the extension, so it cannot fail a start.
@@ -43,27 +44,34 @@ def checksums(storages: list[Any]) -> list[int]:
     return list(sums.tolist())
 
 
+def addresses(allocations: dict[int, Contents]) -> list[int]:
+    return [address for held in allocations.values() for address, _, _ in held]
+
+
 class CopyOnce:
     def __init__(self, worker: Any) -> None:
         """Raises an error unless vLLM is as expected. It changes nothing."""
         self.worker, self.backend = worker, worker.sleep_mode_backend
         self.allocator = self.backend._get_allocator()
-        self.stock_suspend, self.stock_resume, self.stock_copy = self.backend.suspend, self.backend.resume, self.allocator._copy
+        self.stock_suspend, self.stock_resume, self.stock_map = self.backend.suspend, self.backend.resume, self.allocator._create_and_map
         self.writers = {name: getattr(worker, name) for name in ("reload_weights", "reset_weights")}
-        self.saved: dict[int, tuple[Any, Contents]] = {}  # by allocation: its host buffer, and what that holds
-        self.skipped: set[int] = set()  # It is empty except during a sleep.
+        self.pieces: dict[int, list[Any]] = {}  # by a tensor's address: its copy
+        self.saved: dict[int, Contents] = {}  # by allocation: what those copies hold, as far as they are trusted
         self.unchecked: dict[int, Contents] = {}  # what the last sleep took away, and no wake has been seen to restore
         self.failed = False
 
         found = [type(self.backend).__name__, type(self.allocator).__name__]
-        for method in self.stock_suspend, self.stock_resume, self.stock_copy:
+        for method in self.stock_suspend, self.stock_resume, self.stock_map:
             found += inspect.signature(method).parameters
-        if found != ["CuMemBackend", "CuMemAllocator", "discardable", "tags", "src_ptr", "dst_ptr", "nbytes"]:
+        if found != ["CuMemBackend", "CuMemAllocator", "discardable", "tags", "allocation_handle"]:
             raise TypeError(f"unexpected interface {found}")
         self.contents()
+        self.hostcopy = importlib.import_module("gpupool_hostcopy")
+        self.link = self.hostcopy.Link(sys.modules[type(self.allocator).__module__].libcudart.lib)
+        self.packs = self.link.can_pack()
 
     def install(self) -> None:
-        self.backend.suspend, self.backend.resume, self.allocator._copy = self.suspend, self.resume, self.copy
+        self.backend.suspend, self.backend.resume, self.allocator._create_and_map = self.suspend, self.resume, self.map
         for name, write in self.writers.items():
             setattr(self.worker, name, self.forgetting(write))
 
@@ -89,40 +97,55 @@ class CopyOnce:
         sums = iter(checksums([large[address] for live in tensors.values() for address in live]))
         return {at: [(address, large[address].nbytes(), next(sums)) for address in live] for at, live in tensors.items()}
 
-    def host_buffer(self, address: int) -> Any:
-        return getattr(self.allocator.pointer_to_data.get(address), "cpu_backup_tensor", None)
+    def save(self, stale: list[int]) -> None:
+        """Copies the tensors at these addresses."""
+        torch = importlib.import_module("torch")
+        for parameter in self.worker.get_model().parameters() if stale else ():
+            storage = parameter.untyped_storage()
+            if storage.data_ptr() in stale and storage.data_ptr() not in self.pieces:
+                weights = torch.empty(0, dtype=torch.uint8, device=parameter.device).set_(storage)
+                self.pieces[storage.data_ptr()] = self.hostcopy.split(weights, self.packs and parameter.dtype == torch.bfloat16)
+        self.link.save([piece for address in stale for piece in self.pieces[address]])
+
+    def keep_only(self, kept: dict[int, Contents]) -> None:
+        self.pieces = {address: self.pieces[address] for address in addresses(kept) if address in self.pieces}
 
     def suspend(self, discardable: Collection[int] = ()) -> None:
-        saved, self.saved = self.saved, {}  # After a sleep that fails halfway, no copy is trusted.
-        if self.unchecked:  # This vLLM wakes without calling resume, so a skipped copy could go unchecked.
-            saved = {}
+        # A wake of the KV cache alone leaves the weights asleep. Of the others, no copy is trusted until this sleep has ended.
+        asleep = {at: held for at, held in self.unchecked.items() if self.allocator.pointer_to_data[at].is_asleep}
+        saved, self.saved = self.saved, {}
         present: dict[int, Contents] = {}
-        if not discardable and not self.failed:  # Level 2 discards the parameters, and frees their copies.
-            try:
-                present = self.contents()
-            except Exception as error:  # noqa: BLE001 (Whatever went wrong, copying everything is right.)
-                self.failed = True
-                print(f"gpupool: using the stock sleep, because checking the weights raised {error!r}", file=sys.stderr, flush=True)
-        self.skipped = {at for at, (buffer, held) in saved.items() if present.get(at) == held and self.host_buffer(at) is buffer}
         try:
-            self.stock_suspend(discardable)
-        finally:
-            self.skipped = set()
-        self.saved = {at: (buffer, held) for at, held in present.items() if (buffer := self.host_buffer(at)) is not None}
-        self.unchecked = present
+            if asleep != self.unchecked:
+                raise RuntimeError("the last wake was not checked")
+            if not discardable and not self.failed:  # Level 2 discards the parameters, and frees their copies.
+                present = self.contents()
+                self.keep_only({**asleep, **present})
+                self.save(addresses({at: held for at, held in present.items() if saved.get(at) != held}))
+        except Exception as error:  # noqa: BLE001 (Whatever went wrong, copying everything is right.)
+            self.failed, present = True, {}
+            print(f"gpupool: using the stock sleep, because saving the weights raised {error!r}", file=sys.stderr, flush=True)
+        self.unchecked = {**asleep, **present}
+        self.keep_only(self.unchecked)
+        self.stock_suspend({*discardable, *addresses(present)})
+        self.saved = self.unchecked
+
+    def map(self, allocation_handle: Any) -> None:
+        self.stock_map(allocation_handle)
+        _, _, at, _ = allocation_handle
+        for address, _, _ in self.unchecked.get(at, ()):
+            for piece in self.pieces[address]:
+                self.link.begin_restore(piece)
 
     def resume(self, tags: list[str] | None = None) -> None:
         """An error here leaves vLLM's scheduler paused, so no request runs (wake_up in v1/engine/core.py)."""
         self.stock_resume(tags)
+        self.link.finish_restore()
         if self.unchecked and (tags is None or "weights" in tags):
             present = self.contents()
             if wrong := sum(present.get(at) != held for at, held in self.unchecked.items()):
                 raise RuntimeError(f"the weights differ after the wake, in {wrong} of {len(self.unchecked)} allocations")
             self.unchecked = {}
-
-    def copy(self, src_ptr: int, dst_ptr: int, nbytes: int) -> None:
-        if src_ptr not in self.skipped:
-            self.stock_copy(src_ptr, dst_ptr, nbytes)
 
 
 class Extension:

@@ -172,6 +172,12 @@ func TestCUDAWithOldToolkit(t *testing.T) {
 
 func TestCUDASleepKeepsEveryByte(t *testing.T) { runComparison(t, "compare_sleeps.py") }
 
+func TestCUDAPackingLosesNothing(t *testing.T) {
+	cmd := exec.CommandContext(t.Context(), requireCUDA(t)+"/bin/python", "-B", cudaRuntime+"check_packing.py")
+	cmd.Env = append(cmd.Environ(), "PYTHONPATH="+hosttest.RepoRoot(t)+"/internal/models/engine")
+	t.Log(harness.Run(cmd).OK(t))
+}
+
 // TestCUDAMadeModelCopies runs without the stand-in, whose kernels do nothing.
 func TestCUDAMadeModelCopies(t *testing.T) {
 	python := requireCUDA(t) + "/bin/python"

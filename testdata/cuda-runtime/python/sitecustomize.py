@@ -67,6 +67,13 @@ def skip_prefault(module: Any) -> None:
         module._MADV_POPULATE_WRITE = 0  # MADV_NORMAL
 
 
+@after_import("gpupool_hostcopy")
+def skip_touching(module: Any) -> None:
+    """Only saves RAM: the copy of the weights gets pages only where something is written."""
+    if os.getenv("CUDA_STANDIN_THIN"):
+        module.huge_pages = lambda size: mmap.mmap(-1, size, flags=mmap.MAP_PRIVATE)
+
+
 @after_import("vllm.lora.ops.triton_ops.lora_kernel_metadata")
 def supply_unique(module: Any) -> None:
     """A kernel would give the size of this result. Every batch now seems to use one adapter."""

@@ -90,7 +90,7 @@ void showResident() {
 }
 
 bool isOnDevice(Kind k) { return k == DEVICE || k == RESERVED; }
-bool isLazy(Kind k) { return isOnDevice(k) || k == PINNED; }
+bool isLazy(Kind k) { return isOnDevice(k) || k == PINNED || k == REGISTERED_SPARSE; }
 
 // As on a GPU, touching memory that is not mapped is fatal, even where the copy itself is skipped.
 void touch(const void *p, size_t size) { (void)((volatile const char *)p)[0], (void)((volatile const char *)p)[size - 1]; }
@@ -159,8 +159,11 @@ void *allocate(size_t size, Kind kind) {
 void adopt(void *base, size_t size) {
 	std::lock_guard lock(mutex);
 	openContext();
+	// MADV_FREE works only on private memory, where weights sleep. The KV cache in host memory is shared.
+	bool keepsContents = setting("CUDA_STANDIN_THIN", 0) && !madvise(base, size, MADV_FREE);
+	if (keepsContents) madvise(base, size, MADV_NOHUGEPAGE), madvise(base, size, MADV_DONTNEED);
 	counters->registered += size, showResident();
-	regions[(char *)base] = {(char *)base, size, REGISTERED};
+	regions[(char *)base] = {(char *)base, size, keepsContents ? REGISTERED_SPARSE : REGISTERED};
 }
 
 bool release(void *base) {
@@ -170,7 +173,7 @@ bool release(void *base) {
 	Region r = node.mapped();
 	if (r.kind == DEVICE) book(-r.size, r.ordinal);
 	if (r.kind == PINNED) counters->pinned -= r.size;
-	if (r.kind == REGISTERED) counters->registered -= r.size;
+	if (r.kind >= REGISTERED) counters->registered -= r.size;
 	else munmap(base, r.size);
 	if (r.kind >= PINNED) showResident();
 	return true;
