@@ -16,7 +16,6 @@ import (
 	"testing"
 
 	"github.com/gpupool/gpupool/internal/site/hosttest"
-	"github.com/gpupool/gpupool/internal/version"
 	"github.com/gpupool/gpupool/test/harness"
 )
 
@@ -112,7 +111,7 @@ func newInstallation(t *testing.T, dir string, flags ...string) *installation {
 func (in *installation) serve(exe string) {
 	in.T.Helper()
 	in.exe, in.Wrapper = exe, []string{"sh", "-c", `shift; exec "$0" "$@"`, exe} // replaces the binary
-	if os.Geteuid() != 0 && strings.Contains(string(runIn(in.T, "/", exe, "version")), version.Next()) {
+	if os.Geteuid() != 0 {
 		in.trustTenants()
 	}
 	before := len(in.Log.String())

@@ -237,6 +237,7 @@ func upgradeToRulesByKind(t *testing.T, exe string) {
 
 func upgradeLive(t *testing.T, exe, config, how string) {
 	dir, flags := t.TempDir(), []string{"--config", config}
+	harness.Must(t, os.Chmod(filepath.Dir(dir), 0o755)) // The tenant's account waits for a file there.
 	if how == "redis" {
 		flags = append(flags, "--journal", redistest.Start(t).URL())
 	}
