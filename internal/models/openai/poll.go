@@ -1,6 +1,7 @@
 package openai
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"fmt"
@@ -107,11 +108,14 @@ func scrape(ctx context.Context, e endpoint.Engine) (all []*dto.MetricFamily, to
 		return nil, false
 	}
 	defer resp.Body.Close()
-	body := &io.LimitedReader{R: resp.Body, N: maxPollBytes + 1}
+	body, err := io.ReadAll(io.LimitReader(resp.Body, maxPollBytes+1)) // Parsing must not count against the engine's time.
+	if tooLong = len(body) > maxPollBytes; tooLong || err != nil || resp.StatusCode != http.StatusOK {
+		return nil, tooLong
+	}
 	parser := expfmt.NewTextParser(model.UTF8Validation)
-	families, err := parser.TextToMetricFamilies(body)
-	if err != nil || body.N == 0 || resp.StatusCode != http.StatusOK {
-		return nil, body.N == 0
+	families, err := parser.TextToMetricFamilies(bytes.NewReader(body))
+	if err != nil {
+		return nil, false
 	}
 	served := event.ModelOf(e.Name)
 	for name, family := range families { // map order is irrelevant: the gatherer sorts them
