@@ -7,7 +7,7 @@ that were built against an old glibc, as portable ones are, lack it, although th
 import ctypes
 import os
 
-from vllm.distributed.kv_transfer.kv_connector.v1.offloading_connector import (
+from vllm.distributed.kv_transfer.kv_connector.v1.offloading_connector import (  # type: ignore[import-not-found]
     OffloadingConnector,
 )
 
