@@ -38,6 +38,7 @@ func Predict(t *Traffic, workers []apitype.ModelGPU) (Score, error) {
 
 	// First derive each model's sizes and times from its real engines.
 	engines := make([][]event.SetEngineState, len(workers))
+	pausePassed := map[pauseSubject]bool{}
 	for workerIndex, worker := range workers {
 		for _, e := range worker.Engines {
 			i, inTraffic := byName[e.Model]
@@ -69,7 +70,10 @@ func Predict(t *Traffic, workers []apitype.ModelGPU) (Score, error) {
 				ToDisk:      e.OnDisk || e.HostMiB-e.OffloadMiB < e.WeightsMiB, // An awake engine may have no copy either.
 			}
 			engines[workerIndex] = append(engines[workerIndex], command)
-			config.NoPause = config.NoPause && !e.Pauses
+			if e.Pauses {
+				config.NoPause = false
+				pausePassed[pauseSubject{model: m, hostCache: e.OffloadMiB > 0}] = true
+			}
 		}
 	}
 	for i, m := range t.Models {
@@ -81,6 +85,7 @@ func Predict(t *Traffic, workers []apitype.ModelGPU) (Score, error) {
 	// Then rebuild the workers with those engines asleep. The huge idle timeout keeps workers from being released.
 	simulation := newCluster(t, config, Objectives{TTFT: time.Minute, ITL: time.Second},
 		schedule.New(schedule.Config{WorkerIdleTimeout: 1 << 60, NoPrewarm: true}))
+	simulation.pausePassed = pausePassed
 	for workerIndex, worker := range workers {
 		w := simulation.addWorker(event.WorkerID(workerIndex+1), worker.Host, max(len(worker.Devices), 1))
 		w.HostMiB = worker.HostCapacityMiB
