@@ -161,7 +161,7 @@ func TestRunningPodGoesFirstAfterARestore(t *testing.T) {
 		f.create("started", "queued")
 		f.Pods.Observe(f.pod("started").Gated().Pod, true /* gone */)
 		f.Pods.Observe(f.pod("started").RunningOn("n").Pod, false /* gone */)
-		delete(f.groupOf, f.pod("started").Pod.UID) // The new server has never seen it gated.
+		f.pods.edit(f.pod("started").Pod.UID).group = "" // The new server has never seen it gated.
 		f.manage("team")
 		f.queue.calls = nil
 		f.Superseded = map[work.TaskID]bool{1: true}

@@ -113,20 +113,21 @@ func (in *Intake) recordEvent(p *corev1.Pod, message string) {
 }
 
 func (in *Intake) recordOnce(e podEvent) {
-	if in.lastEvent[e.pod.UID] == e.text {
+	if in.pods.of(e.pod.UID).lastEvent == e.text {
 		return
 	}
 	for _, owner := range in.ownersOf(e.pod) {
 		forOwner := e
 		forOwner.owner = owner
-		key := ownerEvent{owner.UID, e.text}
-		if !in.ownerEvents[key] && !in.offer(forOwner) {
-			return
+		if job := in.jobs.edit(owner.UID); !slices.Contains(job.recentEvents, e.text) {
+			if !in.offer(forOwner) {
+				return
+			}
+			job.recentEvents = append(job.recentEvents, e.text)
 		}
-		in.ownerEvents[key] = true
 	}
 	if standin.Is(e.pod) || in.offer(e) {
-		in.lastEvent[e.pod.UID] = e.text
+		in.pods.edit(e.pod.UID).lastEvent = e.text
 	}
 }
 
@@ -138,7 +139,7 @@ func (in *Intake) ownersOf(p *corev1.Pod) []corev1.ObjectReference {
 		return nil
 	}
 	owners := []corev1.ObjectReference{{APIVersion: ref.APIVersion, Kind: ref.Kind, Namespace: p.Namespace, Name: ref.Name, UID: ref.UID}}
-	if g := in.groups[in.groupOf[p.UID]]; g != nil && g.Ref.UID != "" && g.Ref.UID != ref.UID {
+	if g := in.groups[in.pods.of(p.UID).group]; g != nil && g.Ref.UID != "" && g.Ref.UID != ref.UID {
 		owners = append(owners, g.Ref)
 	}
 	return owners

@@ -27,7 +27,13 @@ func ownerKey(apiPath string) string {
 // warnOfFalseSuccesses checks once each Job that lost a running pod while no server ran. After an error, the next resync
 // tries again.
 func (in *Intake) warnOfFalseSuccesses(ctx context.Context) {
-	if len(in.lostPodWhileDown) == 0 {
+	unchecked := map[string]*jobRecord{}
+	for _, r := range in.jobs { // map order is irrelevant: the result is a map
+		if r.uncheckedPath != "" {
+			unchecked[ownerKey(r.uncheckedPath)] = r
+		}
+	}
+	if len(unchecked) == 0 {
 		return
 	}
 	jobs, err := in.API.ListJobs(ctx, "", "")
@@ -37,11 +43,15 @@ func (in *Intake) warnOfFalseSuccesses(ctx context.Context) {
 	again := map[string]bool{}
 	for _, job := range jobs {
 		key := job.Namespace + "/" + cmp.Or(job.Labels[labelJobSet], job.Name)
-		if in.lostPodWhileDown[key] && in.warnOfFalseSuccess(ctx, job) != nil {
+		if unchecked[key] != nil && in.warnOfFalseSuccess(ctx, job) != nil {
 			again[key] = true
 		}
 	}
-	in.lostPodWhileDown = again
+	for key, r := range unchecked { // map order is irrelevant: the iterations are independent
+		if !again[key] {
+			r.uncheckedPath = ""
+		}
+	}
 }
 
 // warnOfFalseSuccess records an event on a Job that counts a deleted pod as a success. The pod is usually gone, and with

@@ -22,7 +22,7 @@ func TestWarnsOnceOfAFalseSuccess(t *testing.T) {
 		scenario(t, c.name, job(1), func(f *fixture) {
 			f.api.Reply("GET jobs", `{"items": [{"metadata": {"namespace": "team", `+c.metadata+`}, "status": {`+c.status+`}}]}`)
 			f.api.Reply("GET pods", `{"items": [`+c.pods+`]}`)
-			f.lostPodWhileDown[ownerKey("/apis/batch/v1/namespaces/team/jobs/owner")] = true
+			f.jobs.edit("owner").uncheckedPath = "/apis/batch/v1/namespaces/team/jobs/owner"
 			f.warnOfFalseSuccesses(f.t.Context())
 			f.warnOfFalseSuccesses(f.t.Context())
 			unittest.Equal(f.t, "writes", f.api.TakeWrites(), c.writes)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/sha256"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -36,6 +37,7 @@ type group struct {
 	lastArrival      time.Time // when its latest pod was added
 	rejectedAt       time.Time // when the engine last rejected its submission
 	rejection        string    // why its unassigned pods cannot be queued; empty once a submission is accepted
+	submitNextTick   bool      // as for a gang that may still grow
 	submitSingly     bool      // queue the unassigned pods one by one, because they cannot be placed together
 	submitUndersized bool      // queue the unassigned pods although they are fewer than the gang size
 
@@ -126,7 +128,7 @@ func schedulingAnnotations() []string {
 func (in *Intake) workloadOf(ctx context.Context, p *corev1.Pod, since time.Time) (workload.Workload, error) {
 	w, err := in.Owners.WorkloadOf(ctx, p, since)
 	// A gang with mixed GPU counts that was rejected as too large becomes one gang per pod size (see recordSubmission).
-	if len(in.splitReplicaGroups) > 0 && in.splitReplicaGroups[replicaGroupKey(w)] {
+	if split := in.jobs.of(w.UID).splitGangs; split != nil && slices.Contains(split, replicaGroupKey(w)) {
 		w.Gang = w.Gang.WithSameGPUCount()
 	}
 	return w, err
@@ -135,8 +137,8 @@ func (in *Intake) workloadOf(ctx context.Context, p *corev1.Pod, since time.Time
 // assignGroup adds a pod to its group, and returns that group's name. It returns "" if the pod cannot be
 // queued yet; the next resync tries again.
 func (in *Intake) assignGroup(ctx context.Context, p *corev1.Pod) string {
-	if in.groupOf[p.UID] != "" {
-		return in.groupOf[p.UID]
+	if in.pods.of(p.UID).group != "" {
+		return in.pods.of(p.UID).group
 	}
 	if current, _ := in.Pods.GatedPod(p.UID); current == nil && (standin.Is(p) || in.Pods.AnyHidden([]*corev1.Pod{p})) {
 		return "" // It was taken away again before its arrival was handled.
@@ -166,7 +168,7 @@ func (in *Intake) assignGroup(ctx context.Context, p *corev1.Pod) string {
 	if in.belongsToSuspendedJob(ctx, p, w) {
 		return ""
 	}
-	if job := in.resumed[w.UID]; job != nil {
+	if job := in.jobs.of(w.UID).resumed; job != nil {
 		job.arrived++
 	}
 	in.warnOfUnreadableOwner(p, w)
@@ -194,9 +196,9 @@ func (in *Intake) addToGroup(p *corev1.Pod, w workload.Workload) string {
 		g.lastArrival = time.Now()
 	}
 	g.unassigned = append(g.unassigned, p)
-	in.groupOf[p.UID] = name
-	in.replicaGroupOf[p.UID] = replicaGroupKey(w)
-	in.firstAnnotations[p.UID] = p.Annotations
+	record := in.pods.edit(p.UID)
+	record.group, record.replicaGroup = name, replicaGroupKey(w)
+	record.firstAnnotations = p.Annotations
 	return name
 }
 

@@ -43,7 +43,7 @@ func (in *Intake) holdFor(ctx context.Context, task *podTask, obstacle string) {
 // release ends the intake's hold of a task. That of a suspended job stays until syncQuotaQueues has found room for it.
 func (in *Intake) release(ctx context.Context, g *group, task *podTask) error {
 	task.obstacle = ""
-	if in.suspended[g.UID] != nil && (task.Held || task.heldByIntake) {
+	if in.jobs.of(g.UID).suspended != nil && (task.Held || task.heldByIntake) {
 		task.obstacle = awaitsTurn
 		return nil
 	}

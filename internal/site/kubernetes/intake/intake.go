@@ -78,48 +78,41 @@ type Deps struct {
 // count of their owner. During a rollout it spans several groups.
 type Intake struct {
 	Deps
-	q                    site.Queue
-	groups               map[string]*group    // sets of interchangeable pods, by name
-	groupOf              map[types.UID]string // each gated pod's group name
-	replicaGroupOf       map[types.UID]string // each pod's replicaGroupKey
-	submitNextTick       map[string]bool      // groups to submit at the next tick, such as gangs that may still grow
-	splitReplicaGroups   map[string]bool      // gangs with mixed pod sizes that are queued as one task per size
-	lastEvent            map[types.UID]string // the text of each gated pod's last event
-	ownerEvents          map[ownerEvent]bool  // recorded since the last resync, so that a gang's pods cause one
-	events               chan podEvent        // waiting to be sent
-	explainedSinceTick   int                  // tasks that were explained on arrival since the last tick
-	serverSubmittedAt    time.Time            // when a pod that is no batch work was last submitted
-	publishedAnnotations map[string]string    // what was last written on the server's ServiceAccount, by annotation
-	noPlaceholdersLeft   bool                 // no placeholder pod is left
-	retryPause           time.Duration        // between two submissions of a rejected group
-	resyncCount          int                  // spreads periodic work over several resyncs
-	ownerReadsLeft       int                  // this resync's remaining budget; see readsPerResync
+	q      site.Queue
+	groups map[string]*group // sets of interchangeable pods, by name
+	jobs   records[jobRecord]
+	pods   records[podRecord]
 
-	claimCache       map[string]podinfo.ClaimedGPUs // claims and their templates, as read since the last resync
-	nodeSets         map[string][]string            // node lists not yet sent to the engine; see defineNodeSets
-	podRules         map[string]work.PodRules       // as last reported, by group
-	restoredOutside  map[string]bool                // namespaces; see restoreUnmanagedJobs
-	rerunEnsured     map[types.UID]bool             // see syncReruns
-	lostPodWhileDown map[string]bool                // by ownerKey; see warnOfFalseSuccesses
-	lostManagedLabel map[string]bool                // namespaces that were managed, and whether they have lost their label
-	refusedListings  map[string]bool                // by resource; see noteListing
-	stalled          map[work.TaskID]site.Status    // as last reported
+	resyncCount    int           // spreads periodic work over several resyncs
+	ownerReadsLeft int           // this resync's remaining budget; see readsPerResync
+	retryPause     time.Duration // between two submissions of a rejected group
 
-	account          accountState
-	budgets          budgetState
-	terminating      map[work.TaskID]work.Termination // as last reported
-	warnedAt         map[ownerEvent]time.Time         // see warn
-	firstAnnotations map[types.UID]map[string]string  // of each gated pod, when it joined its group
-	lastTurn         map[turn]time.Time               // see nextFor
+	// Events.
+	events             chan podEvent            // waiting to be sent
+	warnedAt           map[ownerEvent]time.Time // for objects of any kind; see warn
+	explainedSinceTick int                      // tasks that were explained on arrival since the last tick
+	serverSubmittedAt  time.Time                // when a pod that is no batch work was last submitted
 
-	suspended      map[types.UID]*waitingJob // in the queue, with stand-ins for their pods
-	resumed        map[types.UID]*waitingJob // until their pods have come
-	leftAloneUntil map[types.UID]time.Time   // jobs that are not suspended before then
-	missedPodsWait map[types.UID]bool        // jobs whose pods were still coming when their time was up
-	staysSuspended map[types.UID]int64       // the generation at which a job for Kueue was told so
-	absentUntil    map[string]time.Time      // by collection; see listJobs
-	nextJobList    time.Time
-	rooms          roomState
+	// What was last read from the cluster, or written to it.
+	account              accountState
+	budgets              budgetState
+	rooms                roomState
+	claimCache           map[string]podinfo.ClaimedGPUs // claims and their templates, as read since the last resync
+	publishedAnnotations map[string]string              // on the server's ServiceAccount
+	lostManagedLabel     map[string]bool                // namespaces that were managed, and whether they have lost their label
+	restoredOutside      map[string]bool                // namespaces; see restoreUnmanagedJobs
+	refusedListings      map[string]bool                // by resource; see noteListing
+	noPlaceholdersLeft   bool
+	lastTurn             map[turn]time.Time   // see nextFor
+	staysSuspended       map[types.UID]int64  // the generation at which a job for Kueue was told so
+	absentUntil          map[string]time.Time // by collection; see listJobs
+	nextJobList          time.Time
+
+	// What the engine was last told, or has yet to be.
+	nodeSets    map[string][]string      // see defineNodeSets
+	podRules    map[string]work.PodRules // by group
+	stalled     map[work.TaskID]site.Status
+	terminating map[work.TaskID]work.Termination
 }
 
 // New returns an intake that submits to a queue.
@@ -128,29 +121,19 @@ func New(deps Deps, q site.Queue) *Intake {
 		Deps:                 deps,
 		q:                    q,
 		groups:               map[string]*group{},
-		groupOf:              map[types.UID]string{},
-		lastEvent:            map[types.UID]string{},
-		ownerEvents:          map[ownerEvent]bool{},
-		replicaGroupOf:       map[types.UID]string{},
-		submitNextTick:       map[string]bool{},
-		splitReplicaGroups:   map[string]bool{},
+		jobs:                 records[jobRecord]{},
+		pods:                 records[podRecord]{},
+		events:               make(chan podEvent, maxPendingEvents),
+		warnedAt:             map[ownerEvent]time.Time{},
+		claimCache:           map[string]podinfo.ClaimedGPUs{},
+		publishedAnnotations: map[string]string{},
 		lostManagedLabel:     map[string]bool{},
 		refusedListings:      map[string]bool{},
-		lostPodWhileDown:     map[string]bool{},
-		events:               make(chan podEvent, maxPendingEvents),
-		publishedAnnotations: map[string]string{},
-		claimCache:           map[string]podinfo.ClaimedGPUs{},
-		podRules:             map[string]work.PodRules{},
-		nodeSets:             map[string][]string{},
 		lastTurn:             map[turn]time.Time{},
-		warnedAt:             map[ownerEvent]time.Time{},
-		firstAnnotations:     map[types.UID]map[string]string{},
-		suspended:            map[types.UID]*waitingJob{},
-		resumed:              map[types.UID]*waitingJob{},
-		leftAloneUntil:       map[types.UID]time.Time{},
-		missedPodsWait:       map[types.UID]bool{},
 		staysSuspended:       map[types.UID]int64{},
 		absentUntil:          map[string]time.Time{},
+		nodeSets:             map[string][]string{},
+		podRules:             map[string]work.PodRules{},
 	}
 }
 
@@ -205,7 +188,7 @@ func (in *Intake) Run(ctx context.Context, wg *sync.WaitGroup) {
 				resynced = time.Now()
 			}
 			in.explainedSinceTick = 0
-			in.submitGroups(ctx, slices.Sorted(maps.Keys(in.submitNextTick)))
+			in.submitGroups(ctx, in.deferredGroups())
 			in.syncSuspensions(ctx)
 			if !in.Binder.IsBusy() { // in a burst, the API server's time is better spent on pods that can start
 				in.explain(in.dueForExplanation())
@@ -228,7 +211,7 @@ func (in *Intake) recoverTasks(ctx context.Context) {
 		g.tasks = append(g.tasks, task)
 		knownJobPaths[g.Path] = true
 		if task.LostPodWhileDown {
-			in.lostPodWhileDown[ownerKey(g.Path)] = true
+			in.jobs.edit(g.UID).uncheckedPath = g.Path
 		}
 	}
 	for _, job := range in.listJobs(ctx, workload.LabelQueued) {
@@ -276,7 +259,7 @@ func (in *Intake) admitArrivals(ctx context.Context, pods []*corev1.Pod) {
 func (in *Intake) handleDepartures(ctx context.Context, gone []*corev1.Pod) {
 	groups := map[string]bool{}
 	for _, p := range gone {
-		if name := cmp.Or(in.groupOf[p.UID], p.Annotations[podinfo.AnnotationAdopted]); in.groups[name] != nil {
+		if name := cmp.Or(in.pods.of(p.UID).group, p.Annotations[podinfo.AnnotationAdopted]); in.groups[name] != nil {
 			groups[name] = true
 		}
 	}

@@ -89,15 +89,15 @@ func (in *Intake) syncListedJobs(ctx context.Context) {
 	unchanged := map[types.UID]bool{}
 	for _, x := range queued {
 		m := &x.Metadata
-		job := in.suspended[m.UID]
+		job := in.jobs.of(m.UID).suspended
 		if job == nil {
 			in.takeOver(ctx, x)
 		}
 		unchanged[m.UID] = job == nil || m.Generation == job.stored.Generation && m.DeletionTimestamp == nil && m.Annotations[workload.AnnotationSuspended] != ""
 	}
 	began = time.Now()
-	for uid, job := range in.suspended { // map order is irrelevant: the next resync takes the rest
-		if !unchanged[uid] && time.Since(began) < writeBudget {
+	for _, job := range in.suspendedJobs() {
+		if !unchanged[job.UID] && time.Since(began) < writeBudget {
 			in.checkSuspended(ctx, job)
 		}
 	}

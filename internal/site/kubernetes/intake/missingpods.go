@@ -4,11 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"maps"
-	"strings"
 	"time"
-
-	"k8s.io/apimachinery/pkg/types"
 
 	"github.com/gpupool/gpupool/internal/site/kubernetes/members"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
@@ -69,7 +65,7 @@ func (in *Intake) syncOwner(ctx context.Context, g *group) *ownerStatus {
 	if status.state != workload.Active {
 		return status
 	}
-	if field := owner.ResumeField(); field != nil && in.suspended[g.UID] == nil {
+	if field := owner.ResumeField(); field != nil && in.jobs.of(g.UID).suspended == nil {
 		if err := in.Evictor.SetSuspended(ctx, g.Path, field, false /* suspend */); err != nil {
 			in.Log.Warn("cannot resume a preempted job yet", "job", g.Path, "err", err)
 		}
@@ -104,30 +100,16 @@ func (in *Intake) countPods(ctx context.Context, g *group) (n int) {
 		if podinfo.IsTerminal(p) && !g.Gang.CountsSucceeded {
 			continue
 		}
-		if in.replicaGroupOf[p.UID] == "" && !podinfo.IsGated(p) { // it started before this server did
+		if in.pods.of(p.UID).replicaGroup == "" && !podinfo.IsGated(p) { // it started before this server did
 			if w, err := in.workloadOf(ctx, p, time.Time{}); err == nil {
-				in.replicaGroupOf[p.UID] = replicaGroupKey(w)
+				in.pods.edit(p.UID).replicaGroup = replicaGroupKey(w)
 			}
 		}
-		if in.replicaGroupOf[p.UID] == replicaGroup {
+		if in.pods.of(p.UID).replicaGroup == replicaGroup {
 			n++
 		}
 	}
 	return n
-}
-
-// pruneReplicaGroups forgets pods and gangs that are gone.
-func (in *Intake) pruneReplicaGroups() {
-	present := in.Pods.AllControllerPods()
-	owners := map[string]bool{}
-	for _, g := range in.groups { // map order is irrelevant: a set
-		owners[string(g.UID)] = true
-	}
-	maps.DeleteFunc(in.replicaGroupOf, func(uid types.UID, _ string) bool { return !present[uid] })
-	maps.DeleteFunc(in.splitReplicaGroups, func(s string, _ bool) bool {
-		uid, _, _ := strings.Cut(s, "/")
-		return !owners[uid]
-	})
 }
 
 // isAbandoned reports whether a missing pod is no longer expected to be replaced. The wait for a replacement is
@@ -136,7 +118,7 @@ func (in *Intake) pruneReplicaGroups() {
 //   - The owner is a Job, which backs off before it replaces a pod.
 //   - The task is queued, and so holds no GPUs, and its owner has a desired pod count or may be resuming from suspension.
 func (in *Intake) isAbandoned(ctx context.Context, g *group, missingSince time.Time, queued bool) bool {
-	if in.suspended[g.UID] != nil { // Its pods come when it is resumed.
+	if in.jobs.of(g.UID).suspended != nil { // Its pods come when it is resumed.
 		return false
 	}
 	o := in.syncOwner(ctx, g)

@@ -31,15 +31,15 @@ func (in *Intake) dispatchToNeighbours(ctx context.Context) {
 		if next == nil {
 			continue
 		}
-		if job := in.suspended[in.groups[next.Name].UID]; job != nil { // Its local pods must exist, to end as the remote ones do.
-			in.leftAloneUntil[job.UID] = time.Now().Add(2 * resyncEvery)
+		if job := in.jobs.of(in.groups[next.Name].UID).suspended; job != nil { // Its local pods must exist, to end as the remote ones do.
+			in.jobs.edit(job.UID).leftAloneUntil = time.Now().Add(2 * resyncEvery)
 			if in.resume(ctx, job) == nil {
 				continue // The next resync sends it.
 			}
 		}
 		next.dispatchBackoff = min(max(2*next.dispatchBackoff, minDispatchBackoff), maxDispatchBackoff)
 		next.nextDispatch = time.Now().Add(next.dispatchBackoff)
-		if in.suspended[in.groups[next.Name].UID] == nil {
+		if in.jobs.of(in.groups[next.Name].UID).suspended == nil {
 			in.dispatch(ctx, n, next)
 		}
 	}

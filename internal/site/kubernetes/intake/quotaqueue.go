@@ -168,7 +168,7 @@ func (in *Intake) quotaWaiters(ctx context.Context) map[string][]*quotaWaiter {
 	all := map[string][]*quotaWaiter{}
 	var live map[work.TaskID]site.Adopted
 	for _, g := range in.groups { // map order is irrelevant: sorted by the caller
-		namespace, job := g.Ref.Namespace, in.suspended[g.UID]
+		namespace, job := g.Ref.Namespace, in.jobs.of(g.UID).suspended
 		for _, task := range g.tasks {
 			if task.obstacle == awaitsLabels || task.obstacle == "" && len(in.rooms.byNamespace[namespace]) == 0 {
 				continue
@@ -191,7 +191,7 @@ func (in *Intake) quotaWaiters(ctx context.Context) map[string][]*quotaWaiter {
 			}
 		}
 	}
-	for _, job := range in.suspended { // map order is irrelevant: sorted by the caller
+	for _, job := range in.suspendedJobs() {
 		if groups := in.groupsOf(job.standIns); len(groups) > 0 && !slices.ContainsFunc(groups, in.hasWholeGang) {
 			pods := slices.Clone(job.standIns)
 			for _, g := range groups {
@@ -207,16 +207,16 @@ func (in *Intake) quotaWaiters(ctx context.Context) map[string][]*quotaWaiter {
 // canGiveWay reports whether a hold leaves a task's room to others, sooner or later. Its job must be suspended for that, so
 // its running pods must be able to end without the task.
 func (in *Intake) canGiveWay(ctx context.Context, g *group, pods []*corev1.Pod) bool {
-	if in.suspended[g.UID] != nil {
+	if in.jobs.of(g.UID).suspended != nil {
 		return true
 	}
-	isLeftAlone := in.resumed[g.UID] != nil || time.Now().Before(in.leftAloneUntil[g.UID]) || in.RemoteJobs.IsDispatched(g.UID)
+	isLeftAlone := in.jobs.of(g.UID).resumed != nil || time.Now().Before(in.jobs.of(g.UID).leftAloneUntil) || in.RemoteJobs.IsDispatched(g.UID)
 	return g.MayWaitSuspended && !isLeftAlone && pods[0].Spec.NodeName == "" && (g.IsPlainJob() || !in.hasStartedPod(ctx, g.Workload))
 }
 
 func (in *Intake) newRoomQueue(namespace string, waiters []*quotaWaiter) *roomQueue {
 	var leaving, placed []*corev1.Pod
-	for _, job := range in.suspended { // map order is irrelevant: sums
+	for _, job := range in.suspendedJobs() {
 		if job.Ref.Namespace == namespace && time.Since(job.suspendedAt) < quotaLag {
 			leaving = append(leaving, job.standIns...)
 		}

@@ -50,8 +50,8 @@ func TestClaimTemplateIsReadOnce(t *testing.T) {
 		if r, err := in.requestFor([]*corev1.Pod{p}); err != nil || r.String() != "8 whole GPUs" {
 			t.Errorf("a pod with GPUs and a network card requests %s: %v", r, err)
 		}
-		if in.assignGroup(t.Context(), pod("not "+uid, "missing")); !strings.Contains(in.lastEvent[types.UID("not "+uid)], "missing cannot be read") {
-			t.Errorf("event for a missing template: %q", in.lastEvent[types.UID("not "+uid)])
+		if in.assignGroup(t.Context(), pod("not "+uid, "missing")); !strings.Contains(in.pods.of(types.UID("not "+uid)).lastEvent, "missing cannot be read") {
+			t.Errorf("event for a missing template: %q", in.pods.of(types.UID("not "+uid)).lastEvent)
 		}
 	}
 	if asked != 2 {

@@ -11,7 +11,6 @@ import (
 	batchv1 "k8s.io/api/batch/v1"
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
-	"k8s.io/apimachinery/pkg/types"
 
 	"github.com/gpupool/gpupool/internal/site/kubernetes/kubeapi"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/podctl"
@@ -29,17 +28,16 @@ const rerunSyncBudget = time.Second
 // syncReruns calls ensureRerun for each ungated pod, until that has succeeded once.
 func (in *Intake) syncReruns(ctx context.Context) {
 	began := time.Now()
-	ensured := map[types.UID]bool{}
 	for _, p := range in.Pods.Live() { // map order is irrelevant: the next resync takes the rest
+		record := in.pods.edit(p.UID)
 		if in.lostManagedLabel[p.Namespace] {
+			record.rerunEnsured = false
 			continue
 		}
-		ensured[p.UID] = in.rerunEnsured[p.UID]
-		if !ensured[p.UID] && time.Since(began) < rerunSyncBudget {
-			ensured[p.UID] = in.ensureRerun(ctx, p) == nil
+		if !record.rerunEnsured && time.Since(began) < rerunSyncBudget {
+			record.rerunEnsured = in.ensureRerun(ctx, p) == nil
 		}
 	}
-	in.rerunEnsured = ensured
 }
 
 // ensureRerun makes a pod run again after an interruption, if it belongs to a Job that has not opted out. It returns an

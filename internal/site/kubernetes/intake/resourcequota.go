@@ -49,7 +49,7 @@ func (in *Intake) refreshRooms(ctx context.Context) bool {
 
 // lessResumed subtracts the pods that resumed jobs have yet to create.
 func (in *Intake) lessResumed(room kubeapi.Room, namespace string) kubeapi.Room {
-	for _, job := range in.resumed { // map order is irrelevant: a sum
+	for _, job := range in.resumedJobs() {
 		if job.Ref.Namespace == namespace {
 			room, _ = room.After(job.standIns[min(job.arrived, len(job.standIns)):])
 		}

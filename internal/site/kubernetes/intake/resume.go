@@ -25,7 +25,7 @@ const (
 
 // resumeIfPlaced resumes a group's job if it is suspended, and one of the group's tasks is being started.
 func (in *Intake) resumeIfPlaced(ctx context.Context, g *group) {
-	if job := in.suspended[g.UID]; job != nil && job.placedAt.IsZero() && slices.ContainsFunc(g.tasks, in.awaitsFirstPod) {
+	if job := in.jobs.of(g.UID).suspended; job != nil && job.placedAt.IsZero() && slices.ContainsFunc(g.tasks, in.awaitsFirstPod) {
 		job.placedAt = time.Now()
 		in.resumePlaced(ctx, job)
 	}
@@ -97,7 +97,7 @@ func (in *Intake) resume(ctx context.Context, job *waitingJob) error {
 			task.expectsPods = hadPods && task.obstacle == ""
 		}
 	}
-	in.resumed[job.UID] = job
+	in.jobs.edit(job.UID).resumed = job
 	in.dropStandIns(job)
 	return nil
 }
@@ -123,7 +123,7 @@ func (in *Intake) unmark(ctx context.Context, path string, owner *workload.Objec
 
 // dropStandIns has the job's groups reconciled, as if real pods had been deleted.
 func (in *Intake) dropStandIns(job *waitingJob) {
-	delete(in.suspended, job.UID)
+	in.jobs.edit(job.UID).suspended = nil
 	for _, p := range job.standIns {
 		in.UpdatePod(p, true /* gone */)
 	}
@@ -142,7 +142,7 @@ func (in *Intake) dropStandIns(job *waitingJob) {
 // resumeOwnerOf resumes the job that a stand-in belongs to. After an error, the caller's next round tries again.
 func (in *Intake) resumeOwnerOf(ctx context.Context, standIn *corev1.Pod) {
 	w, err := in.workloadOf(ctx, standIn, time.Time{})
-	if job := in.suspended[w.UID]; err == nil && job != nil {
+	if job := in.jobs.of(w.UID).suspended; err == nil && job != nil {
 		err = in.resume(ctx, job)
 	}
 	if err != nil {
@@ -152,7 +152,7 @@ func (in *Intake) resumeOwnerOf(ctx context.Context, standIn *corev1.Pod) {
 
 // belongsToSuspendedJob reports whether a gated pod must not be queued. It may have been created just before the suspension.
 func (in *Intake) belongsToSuspendedJob(ctx context.Context, p *corev1.Pod, w workload.Workload) bool {
-	job := in.suspended[w.UID]
+	job := in.jobs.of(w.UID).suspended
 	if job == nil || standin.Is(p) || p.Spec.NodeName != "" {
 		return false
 	}
@@ -175,12 +175,12 @@ func awaitsRestOfGang(g *group, task *podTask) bool {
 
 // endResumptions stops waiting for the pods of resumed jobs, once all have come or their time is up.
 func (in *Intake) endResumptions(ctx context.Context) {
-	for _, job := range in.resumed { // map order is irrelevant: the iterations are independent
+	for _, job := range in.resumedJobs() {
 		hasAllPods := job.arrived >= len(job.standIns)
 		if !hasAllPods && time.Now().Before(job.podsDueBy) {
 			continue
 		}
-		delete(in.resumed, job.UID)
+		in.jobs.edit(job.UID).resumed = nil
 		in.rooms.readAt = time.Time{} // The listed quotas may not count its pods yet.
 		in.endResumption(ctx, job, hasAllPods)
 	}
@@ -193,7 +193,7 @@ func (in *Intake) endResumption(ctx context.Context, job *waitingJob, hasAllPods
 			tasks = append(tasks, task.Task)
 			if task.expectsPods && !hasAllPods && in.awaitsFirstPod(task) {
 				in.giveBackGPUs(ctx, job, task, "its job was resumed, but not all its pods came within "+work.FormatDuration(podsWait))
-				in.missedPodsWait[job.UID] = job.arrived > 0 && time.Since(g.lastArrival) < resumeWait && !in.hasStartedPod(ctx, job.Workload)
+				in.jobs.edit(job.UID).missedPodsWait = job.arrived > 0 && time.Since(g.lastArrival) < resumeWait && !in.hasStartedPod(ctx, job.Workload)
 			}
 			task.expectsPods = false
 		}

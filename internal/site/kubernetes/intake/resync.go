@@ -7,7 +7,6 @@ import (
 	"time"
 
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
-	"k8s.io/apimachinery/pkg/types"
 
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/site"
@@ -50,22 +49,12 @@ func (in *Intake) resync(ctx context.Context) {
 
 	in.submitUndersizedGangs(ctx)
 	for _, p := range in.Pods.AllGated() {
-		if in.groupOf[p.UID] == "" { // its owner could not be read, or it could not be ungated
+		if in.pods.of(p.UID).group == "" { // its owner could not be read, or it could not be ungated
 			in.Pods.Regroup(p)
 		}
 	}
 
-	// Drop the state of pods that are no longer gated.
-	noLongerGated := func(uid types.UID, _ string) bool { return !in.Pods.IsGated(uid) }
-	maps.DeleteFunc(in.groupOf, noLongerGated)
-	maps.DeleteFunc(in.lastEvent, noLongerGated)
-	maps.DeleteFunc(in.firstAnnotations, func(uid types.UID, _ map[string]string) bool { return in.groupOf[uid] == "" })
-	clear(in.ownerEvents)
-	if in.resyncCount%int(repeatEventsEvery/resyncEvery) == 0 {
-		clear(in.lastEvent) // Let unchanged Kubernetes events be recorded again.
-	}
-	in.pruneReplicaGroups()
-	in.forgetEndedJobs()
+	in.pruneRecords()
 	in.reportRejected()
 }
 

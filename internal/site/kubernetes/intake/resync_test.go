@@ -145,7 +145,7 @@ func TestResyncIsCheapForLargeOwners(t *testing.T) {
 	for i := range tasksOfOne {
 		p := &corev1.Pod{ObjectMeta: metav1.ObjectMeta{UID: types.UID(fmt.Sprint(i))}, Spec: one}
 		in.queued(site.Adopted{}, p)
-		in.groupOf[p.UID] = name
+		in.pods.edit(p.UID).group = name
 		in.group(name).unassigned = append(in.group(name).unassigned, p)
 	}
 	in.groups[name].Gang.Size = 1

@@ -58,16 +58,27 @@ func (in *Intake) countSlots(g *group) (n int) {
 	return n
 }
 
+// deferredGroups names the groups to submit at this tick.
+func (in *Intake) deferredGroups() (names []string) {
+	for name, g := range in.groups { // map order is irrelevant: they are sorted
+		if g.submitNextTick {
+			names = append(names, name)
+		}
+	}
+	slices.Sort(names)
+	return names
+}
+
 // submitGroups gives the unassigned pods of groups to their incomplete tasks, and submits tasks for the rest.
 func (in *Intake) submitGroups(ctx context.Context, names []string) {
 	var created []*podTask
 	var specs []work.Spec
 	for _, name := range names {
 		g := in.groups[name]
-		delete(in.submitNextTick, name)
 		if g == nil {
 			continue
 		}
+		g.submitNextTick = false
 		in.fillVacancies(ctx, g)
 		isSpokenFor := slices.ContainsFunc(g.tasks, func(k *podTask) bool { return k.expectsPods })
 		if isSpokenFor || in.RemoteJobs.IsDispatched(g.UID) || time.Since(g.rejectedAt) < in.retryPause {
@@ -84,7 +95,7 @@ func (in *Intake) submitGroups(ctx context.Context, names []string) {
 		}
 		g.submitSingly, g.submitUndersized = false, false
 		if g.Gang.SizeUnknown && len(g.unassigned) > 0 {
-			in.submitNextTick[name] = true
+			g.submitNextTick = true
 		}
 	}
 	in.syncPodRules(ctx, names)
@@ -175,15 +186,16 @@ func (in *Intake) recordSubmission(task *podTask, err error) {
 	pods, _ := in.Pods.GatedPodsOf(task.TaskPods)
 	switch {
 	case tooLarge && g.Gang.HasMixedGPUCounts(): // Every member was sized as the largest pod. Retry with one gang per pod size.
-		in.splitReplicaGroups[replicaGroupKey(g.Workload)] = true
+		job := in.jobs.edit(g.UID)
+		job.splitGangs = append(job.splitGangs, replicaGroupKey(g.Workload))
 		for _, p := range pods {
-			delete(in.groupOf, p.UID)
+			in.pods.edit(p.UID).group = ""
 			in.Pods.Regroup(p)
 		}
 	case tooLarge && g.Gang.Inferred(): // The pods may be independent. Retry them one by one.
 		g.unassigned = append(g.unassigned, pods...)
 		g.submitSingly = true
-		in.submitNextTick[task.Name] = true
+		g.submitNextTick = true
 	default:
 		g.unassigned = append(g.unassigned, pods...)
 		g.rejectedAt = time.Now()
@@ -201,7 +213,7 @@ func (in *Intake) fillVacancies(ctx context.Context, g *group) {
 	if g.Gang.Staggered {
 		tasks = slices.SortedFunc(slices.Values(tasks), func(a, b *podTask) int { return cmp.Compare(b.Task, a.Task) })
 	}
-	if in.resumed[g.UID] != nil { // A quota may allow only some of its pods, and the placed tasks must get those.
+	if in.jobs.of(g.UID).resumed != nil { // A quota may allow only some of its pods, and the placed tasks must get those.
 		isQueued := map[bool]int{true: 1}
 		tasks = slices.SortedStableFunc(slices.Values(tasks), func(a, b *podTask) int { return isQueued[a.Queued] - isQueued[b.Queued] })
 	}

@@ -48,7 +48,7 @@ const (
 
 // syncSuspensions is called at each tick.
 func (in *Intake) syncSuspensions(ctx context.Context) {
-	for _, job := range in.suspended { // map order is irrelevant: any may go first
+	for _, job := range in.suspendedJobs() {
 		if !job.placedAt.IsZero() {
 			in.resumePlaced(ctx, job)
 		}
@@ -81,7 +81,7 @@ func (in *Intake) suspendHarmedJobs(ctx context.Context) {
 	began := time.Now()
 	harmed := map[types.UID]*group{}
 	for _, g := range in.groups { // map order is irrelevant: any group of a job will do
-		isLeftAlone := in.suspended[g.UID] != nil || in.resumed[g.UID] != nil || began.Before(in.leftAloneUntil[g.UID])
+		isLeftAlone := in.jobs.of(g.UID).suspended != nil || in.jobs.of(g.UID).resumed != nil || began.Before(in.jobs.of(g.UID).leftAloneUntil)
 		if g.MayWaitSuspended && !isLeftAlone && in.harmOf(&g.Workload) != "" && len(in.gatedPodsOf(g)) > 0 {
 			harmed[g.UID] = g
 		}
@@ -104,11 +104,11 @@ func (in *Intake) suspendHarmedJobs(ctx context.Context) {
 	for _, g := range slices.SortedFunc(maps.Values(harmed), byUrgency) {
 		switch groups := groupsOf[g.UID]; {
 		case time.Since(began) >= writeBudget || in.RemoteJobs.IsDispatched(g.UID) || !in.onlyWaits(groups, isQueued):
-		case in.missedPodsWait[g.UID] && !slices.ContainsFunc(groups, in.lacksQuotaForGang):
+		case in.jobs.of(g.UID).missedPodsWait && !slices.ContainsFunc(groups, in.lacksQuotaForGang):
 			// The next resumption would be as slow, so the job would never start.
 			in.leaveActive(&waitingJob{Workload: g.Workload}, "its controller needs longer than "+work.FormatDuration(podsWait)+" to create its pods")
 		default:
-			delete(in.missedPodsWait, g.UID)
+			in.jobs.edit(g.UID).missedPodsWait = false
 			in.suspendWithPods(ctx, g.Workload, groups)
 		}
 	}
@@ -145,7 +145,7 @@ func (in *Intake) hasWholeGang(g *group) bool {
 // suspendWithPods suspends a job whose pods are all gated, unless that would destroy something.
 func (in *Intake) suspendWithPods(ctx context.Context, w workload.Workload, groups []*group) {
 	began := time.Now()
-	in.leftAloneUntil[w.UID] = began.Add(resyncEvery) // Unless it is suspended below, the cause is likely to last.
+	in.jobs.edit(w.UID).leftAloneUntil = began.Add(resyncEvery) // Unless it is suspended below, the cause is likely to last.
 	job := &waitingJob{Workload: w, stored: &standin.Set{}}
 	var tasks []work.TaskID
 	for _, g := range groups {
@@ -154,7 +154,7 @@ func (in *Intake) suspendWithPods(ctx context.Context, w workload.Workload, grou
 				return
 			}
 			job.hidden = append(job.hidden, p)
-			job.stored.Add(in.groupOf[p.UID], in.Pods.AsObserved(p))
+			job.stored.Add(in.pods.of(p.UID).group, in.Pods.AsObserved(p))
 		}
 		for _, task := range g.tasks {
 			tasks = append(tasks, task.Task)
@@ -200,14 +200,14 @@ func (in *Intake) suspend(ctx context.Context, job *waitingJob, owner *workload.
 	in.ungroup(job.hidden)
 	switch err := in.Evictor.PatchOwner(ctx, job.Path, owner.QueuePatch(text)); {
 	case err == nil:
-		delete(in.leftAloneUntil, job.UID)
+		in.jobs.edit(job.UID).leftAloneUntil = time.Time{}
 		job.suspendedAt = time.Now()
 		in.admitStandIns(ctx, job)
 		in.offer(podEvent{owner: job.Ref, text: fmt.Sprintf("is suspended while it is queued, so that %s: gpupool resumes it when it gets its GPUs",
 			cmp.Or(in.harmOf(&job.Workload), "it has no pods"))})
 		return
 	case kubeapi.HasStatus(err, http.StatusConflict): // Its controller has just written its status.
-		delete(in.leftAloneUntil, job.UID)
+		in.jobs.edit(job.UID).leftAloneUntil = time.Time{}
 	case !kubeapi.IsTransient(err) && !kubeapi.HasStatus(err, http.StatusNotFound):
 		in.leaveActive(job, "it cannot be suspended: "+err.Error())
 	}
@@ -230,13 +230,13 @@ func (in *Intake) ungroup(pods []*corev1.Pod) {
 		}
 	}
 	for _, p := range pods {
-		delete(in.groupOf, p.UID)
+		in.pods.edit(p.UID).group = ""
 	}
 }
 
 func (in *Intake) groupsOf(pods []*corev1.Pod) (groups []*group) {
 	for _, p := range pods {
-		if g := in.groups[in.groupOf[p.UID]]; g != nil && !slices.Contains(groups, g) {
+		if g := in.groups[in.pods.of(p.UID).group]; g != nil && !slices.Contains(groups, g) {
 			groups = append(groups, g)
 		}
 	}
@@ -244,7 +244,7 @@ func (in *Intake) groupsOf(pods []*corev1.Pod) (groups []*group) {
 }
 
 func (in *Intake) admitStandIns(ctx context.Context, job *waitingJob) {
-	in.suspended[job.UID] = job
+	in.jobs.edit(job.UID).suspended = job
 	job.standIns = job.stored.Pods(job.Ref.Namespace, job.UID)
 	for _, p := range job.standIns {
 		in.UpdatePod(p, false /* gone */)
@@ -254,16 +254,6 @@ func (in *Intake) admitStandIns(ctx context.Context, job *waitingJob) {
 
 // leaveActive lets a job wait with gated pods.
 func (in *Intake) leaveActive(job *waitingJob, why string) {
-	in.leftAloneUntil[job.UID] = time.Now().Add(forGood)
+	in.jobs.edit(job.UID).leftAloneUntil = time.Now().Add(forGood)
 	in.warn(job.Ref, "waits without being suspended, so its deadline, launcher and ResourceQuota are not spared, because "+why)
-}
-
-// forgetEndedJobs bounds leftAloneUntil and missedPodsWait.
-func (in *Intake) forgetEndedJobs() {
-	hasGroup := map[types.UID]bool{}
-	for _, g := range in.groups { // map order is irrelevant: a set
-		hasGroup[g.UID] = true
-	}
-	maps.DeleteFunc(in.leftAloneUntil, func(job types.UID, _ time.Time) bool { return !hasGroup[job] })
-	maps.DeleteFunc(in.missedPodsWait, func(job types.UID, _ bool) bool { return !hasGroup[job] })
 }

@@ -3,9 +3,7 @@ package intake
 import (
 	"encoding/json"
 	"fmt"
-	"maps"
 	"net/http"
-	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -193,7 +191,7 @@ func TestSuspendedJob(t *testing.T) {
 		scenario(t, "is not suspended again if "+name, jobWith(deadline), func(f *fixture) {
 			f.Pods.SetManaged(map[string]bool{"team": isManaged})
 			f.suspendWith("old")
-			kubetest.Must(f.t, f.resume(f.t.Context(), slices.Collect(maps.Values(f.suspended))[0]))
+			kubetest.Must(f.t, f.resume(f.t.Context(), f.suspendedJobs()[0]))
 			f.expectWrites(resumptionOf)
 			if f.applyPatch(2); isManaged {
 				f.observe(f.pod("new").RunningOn("n"))
@@ -226,7 +224,7 @@ func TestSuspendedJob(t *testing.T) {
 	scenario(t, "is resumed if its annotation is damaged", jobWith(deadline), func(f *fixture) {
 		f.suspendWith("old")
 		f.api.Reply("GET jobs/owner", strings.Replace(f.applyPatch(1), `count\":1`, `count\":-1`, 1))
-		clear(f.suspended) // as in a new server
+		clear(f.jobs) // as in a new server
 		f.syncListedJobs(f.t.Context())
 		f.expectWrites(resumptionOf)
 		f.expectEvent("cannot read its annotation")

@@ -39,9 +39,9 @@ func (in *Intake) forgetOldWarnings() {
 // warnOfLateAnnotations tells gated pods that a scheduling annotation has changed since they were queued.
 func (in *Intake) warnOfLateAnnotations() {
 	for _, p := range in.Pods.AllGated() {
-		first, isKnown := in.firstAnnotations[p.UID]
+		record := in.pods.of(p.UID)
 		for _, key := range schedulingAnnotations() {
-			if !isKnown || p.Annotations[key] == first[key] {
+			if record.group == "" || p.Annotations[key] == record.firstAnnotations[key] {
 				continue
 			}
 			text := "the annotation " + key + " has changed since the pod was created, which has no effect: set it in the pod template, and create the pod again"
