@@ -85,7 +85,7 @@ build_operators() (
   go build -trimpath -ldflags '-s -w' -o "$built/operators" .
   install -m 644 -t "$built/crds" \
     "$(module sigs.k8s.io/jobset)"/config/components/crd/bases/*.yaml \
-    "$(module github.com/kubeflow/trainer/v2)"/manifests/base/crds/trainer.*.yaml \
+    "$(module github.com/kubeflow/trainer/v2)"/manifests/base/crds/trainer.kubeflow.org_{trainjobs,trainingruntimes,clustertrainingruntimes}.yaml \
     "$(module github.com/ray-project/kuberay/ray-operator)"/config/crd/bases/ray.io_rayclusters.yaml
   webhooks jobset "$(module sigs.k8s.io/jobset)/config/components/webhook/manifests.yaml" "$built/crds"
 )

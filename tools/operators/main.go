@@ -15,6 +15,7 @@ import (
 	"path/filepath"
 	"time"
 
+	trainerconfig "github.com/kubeflow/trainer/v2/pkg/apis/config/v1alpha1"
 	trainer "github.com/kubeflow/trainer/v2/pkg/apis/trainer/v1alpha1"
 	trainercontroller "github.com/kubeflow/trainer/v2/pkg/controller"
 	trainerruntime "github.com/kubeflow/trainer/v2/pkg/runtime/core"
@@ -39,6 +40,7 @@ import (
 	jobsetcontroller "sigs.k8s.io/jobset/pkg/controllers"
 	jobsetwebhooks "sigs.k8s.io/jobset/pkg/webhooks"
 	podgroup "sigs.k8s.io/scheduler-plugins/apis/scheduling/v1alpha1"
+	volcano "volcano.sh/apis/pkg/apis/scheduling/v1beta1"
 )
 
 func main() {
@@ -55,7 +57,9 @@ func main() {
 		log.Fatal(err)
 	}
 	scheme := runtime.NewScheme()
-	for _, add := range []func(*runtime.Scheme) error{clientgoscheme.AddToScheme, jobset.AddToScheme, trainer.AddToScheme, podgroup.AddToScheme, rayv1.AddToScheme} {
+	for _, add := range []func(*runtime.Scheme) error{
+		clientgoscheme.AddToScheme, jobset.AddToScheme, trainer.AddToScheme, podgroup.AddToScheme, volcano.AddToScheme, rayv1.AddToScheme,
+	} {
 		if err := add(scheme); err != nil {
 			log.Fatal(err)
 		}
@@ -102,25 +106,19 @@ func jobSets(ctx context.Context, m ctrl.Manager) error {
 	if err := jobsetcontroller.SetupPodIndexes(ctx, m.GetFieldIndexer()); err != nil {
 		return err
 	}
-	if err := jobsetcontroller.NewJobSetReconciler(m.GetClient(), m.GetScheme(), m.GetEventRecorderFor("jobset")).SetupWithManager(m); err != nil {
-		return err
-	}
-	hook, err := jobsetwebhooks.NewJobSetWebhook(m.GetClient())
-	if err != nil {
-		return err
-	}
 	return errors.Join(
-		hook.SetupWebhookWithManager(m), jobsetwebhooks.NewPodWebhook(m.GetClient()).SetupWebhookWithManager(m),
-		jobsetcontroller.NewPodReconciler(m.GetClient(), m.GetScheme(), m.GetEventRecorderFor("pod")).SetupWithManager(m),
+		jobsetcontroller.NewJobSetReconciler(m.GetClient(), m.GetScheme(), m.GetEventRecorder("jobset")).SetupWithManager(m),
+		jobsetcontroller.NewPodReconciler(m.GetClient(), m.GetScheme(), m.GetEventRecorder("pod")).SetupWithManager(m),
+		jobsetwebhooks.Setup(m),
 	)
 }
 
 func trainJobs(ctx context.Context, m ctrl.Manager) error {
-	runtimes, err := trainerruntime.New(ctx, m.GetClient(), m.GetFieldIndexer())
+	runtimes, err := trainerruntime.New(ctx, m.GetClient(), m.GetFieldIndexer(), &trainerconfig.Configuration{})
 	if err != nil {
 		return err
 	}
-	_, err = trainercontroller.SetupControllers(m, runtimes, controller.Options{})
+	_, err = trainercontroller.SetupControllers(m, runtimes, controller.Options{}, nil)
 	return err
 }
 
@@ -133,7 +131,7 @@ func rayClusters(ctx context.Context, m ctrl.Manager) error {
 	if err != nil {
 		return err
 	}
-	err = ray.NewReconciler(ctx, m, ray.RayClusterReconcilerOptions{BatchSchedulerManager: schedulers}).SetupWithManager(m, 1)
+	err = ray.NewReconciler(m, ray.RayClusterReconcilerOptions{BatchSchedulerManager: schedulers}).SetupWithManager(m, 1)
 	// The RayJob CRD is large, so only the tests that need it install it. Without it, skip its controller.
 	_, missingCRD := m.GetRESTMapper().RESTMapping(rayv1.GroupVersion.WithKind("RayJob").GroupKind())
 	if err != nil || missingCRD != nil {
@@ -146,7 +144,7 @@ func rayClusters(ctx context.Context, m ctrl.Manager) error {
 // dashboards report that a Ray job has succeeded once the head pod of its cluster has the annotation "job-done".
 type dashboards struct{ rayutils.ClientProvider }
 
-func (dashboards) GetDashboardClient(m ctrl.Manager) func(*rayv1.RayCluster, string) (dashboardclient.RayDashboardClientInterface, error) {
+func (dashboards) GetDashboardClient(_ context.Context, m ctrl.Manager) func(*rayv1.RayCluster, string) (dashboardclient.RayDashboardClientInterface, error) {
 	return func(c *rayv1.RayCluster, _ string) (dashboardclient.RayDashboardClientInterface, error) {
 		status := func(ctx context.Context, _ string) (*raytypes.RayJobInfo, error) {
 			var head corev1.Pod
