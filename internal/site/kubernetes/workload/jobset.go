@@ -17,6 +17,9 @@ type jobSet struct {
 		ReplicatedJobs []replicatedJob
 		StartupPolicy  struct{ StartupPolicyOrder string }
 		Suspend        bool
+		// ActiveDeadlineSeconds is new in JobSet 0.13, behind the feature gate JobSetActiveDeadlineSeconds. It does not
+		// run while the JobSet is suspended, and restarts when it is resumed.
+		ActiveDeadlineSeconds int64
 	}
 	Metadata metav1.ObjectMeta
 	Status   struct{ Conditions conditions }
@@ -81,10 +84,29 @@ func (*jobSet) SuspendField() []string { return []string{"spec", "suspend"} }
 func (s *jobSet) State() State { return s.Status.Conditions.state(s.Spec.Suspend) }
 
 // trainJob is a TrainJob of Kubeflow Trainer, which runs as a JobSet.
-type trainJob struct{ unknownOwner }
+type trainJob struct {
+	Spec struct {
+		Suspend bool
+		// ActiveDeadlineSeconds is new in Trainer 2.2, and is not passed on to the JobSet. It counts from the TrainJob's
+		// creation or last resumption, and does not run while the TrainJob is suspended.
+		ActiveDeadlineSeconds int64
+	}
+	Status struct{ Conditions conditions }
+}
 
 // Gang implements Kind.
 func (*trainJob) Gang(_ *corev1.Pod, childGang Gang) Gang { return childGang }
 
 // SuspendField implements Kind.
 func (*trainJob) SuspendField() []string { return []string{"spec", "suspend"} }
+
+// State implements Kind.
+func (j *trainJob) State() State { return j.Status.Conditions.state(j.Spec.Suspend) }
+
+// noteDeadline records the activeDeadlineSeconds of a JobSet or TrainJob, which is 0 if it has none. Each owner of a pod
+// enforces its own deadline, so the shortest counts.
+func (w *Workload) noteDeadline(seconds int64) {
+	if seconds > 0 && (w.DeadlineSeconds == 0 || seconds < w.DeadlineSeconds) {
+		w.DeadlineSeconds = seconds
+	}
+}

@@ -24,12 +24,14 @@ func (w *Workload) noteWaiting(k Kind, p *corev1.Pod) (isHarmless bool) {
 	case *job:
 		return k.Spec.Completions != nil || k.Status.Succeeded == 0
 	case *trainJob:
+		w.noteDeadline(k.Spec.ActiveDeadlineSeconds)
 		return true
 	case *kubeflowJob:
 		w.DeadlineSeconds = max(w.DeadlineSeconds, k.Spec.RunPolicy.ActiveDeadlineSeconds)
 		w.HasLauncher = slices.ContainsFunc(k.Spec.roles, func(r Role) bool { return r.Name == roleLauncher && !r.usesGPUs() })
 		return true
 	case *jobSet:
+		w.noteDeadline(k.Spec.ActiveDeadlineSeconds)
 		roles := k.activeRolesWithoutGPUs(p.Labels[labelReplicatedJob])
 		w.HasLauncher = slices.Contains(roles, roleLauncher)
 		return len(roles) == 0 || len(roles) == 1 && w.HasLauncher
