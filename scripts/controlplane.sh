@@ -92,7 +92,7 @@ build_operators() (
 
 build_upstream() (
   cd tools/upstream
-  sum=$(cat ./* | cksum)
+  sum=$(cat ./* ../operators/go.mod | cksum) # which pins the CRD of RayJobs
   [[ $(cat "$built/upstream.built" 2>/dev/null) != "$sum" ]] || return 0
   echo "building Kubeflow's operators, LeaderWorkerSet and NVIDIA's device plugin: once, ten minutes of a core"
   go build -trimpath -ldflags '-s -w' -o "$built/" . tool

@@ -4,8 +4,7 @@
 //	upstream ADDRESS MANIFESTS
 //
 // It installs the CRDs in MANIFESTS, and serves a health check at ADDRESS that passes once its webhook server has
-// started. It is a separate module because these controllers need newer Kubernetes libraries than tools/operators.
-// CI does not build it.
+// started. It is separate from tools/operators because it takes long to build, and CI does not build it.
 package main
 
 import (
@@ -95,7 +94,7 @@ func leaderWorkerSets(m ctrl.Manager) error {
 	events := m.GetEventRecorder("leaderworkerset")
 	return errors.Join(
 		lwscontrollers.SetupIndexes(m.GetFieldIndexer()),
-		lwscontrollers.NewLeaderWorkerSetReconciler(m.GetClient(), m.GetScheme(), events).SetupWithManager(m),
+		lwscontrollers.NewLeaderWorkerSetReconciler(m.GetClient(), m.GetScheme(), events, nil).SetupWithManager(m),
 		lwscontrollers.NewPodReconciler(m.GetClient(), m.GetScheme(), events, nil).SetupWithManager(m),
 		lwswebhooks.SetupLeaderWorkerSetWebhook(m),
 		lwswebhooks.NewPodWebhook(nil).Setup(m),
