@@ -76,6 +76,11 @@ func (e *Engine) Tenant(name string) (work.Tenant, bool) {
 // Usage is what a tenant uses in all pools.
 func (e *Engine) Usage(tenant string) quota.Usage { return e.quota.Usage(tenant) }
 
+// HasGuaranteeFor reports whether a tenant's guaranteed quota has room for some more thousandths of GPUs.
+func (e *Engine) HasGuaranteeFor(tenant string, milli int) bool {
+	return e.quota.Claimable(tenant) > 0 && e.quota.HasHeadroom(tenant, milli)
+}
+
 // HeldOfModel is what a tenant holds of a GPU model or family, in thousandths of GPUs.
 func (e *Engine) HeldOfModel(tenant, name string) int { return e.quota.HeldOfModel(tenant, name) }
 

@@ -40,6 +40,8 @@ type (
 		Operator   bool           // may exceed the pool's time limit, delay reservations and use restricted priorities
 		Request    *work.Request  // must keep the number of members; only sites change it, for adopted pods
 
+		SubPriority *int32 // likewise
+
 		Token *string // replaces Spec.ByToken; the other changes are then ignored
 	}
 	// SetMode overrides a pool's mode (static or dynamic allocation) until the configuration names another.

@@ -122,7 +122,7 @@ func (tc *Tasks) Amend(t *state.Task, ev ChangeSpec) error {
 		adoption.Token, adoption.By, adoption.Amended = ev.Token, ev.By, t.Amended
 		tc.Emit(adoption)
 		return nil
-	case !t.IsQueued() && (ev.Priority != nil || ev.TTL != nil || ev.Begin != nil):
+	case !t.IsQueued() && (ev.Priority != nil || ev.SubPriority != nil || ev.TTL != nil || ev.Begin != nil):
 		return work.Conflictf("task %d is %s: priority, TTL and start time can be changed only while it is queued; its time limit can be changed now",
 			t.ID, t.State)
 	case ev.Request != nil && (!t.IsQueued() || ev.Request.MemberCount() != t.Spec.Request.MemberCount()):
@@ -134,6 +134,7 @@ func (tc *Tasks) Amend(t *state.Task, ev ChangeSpec) error {
 	original := amendment
 	amendment.Request = ev.Request
 	amendment.Begin = ev.Begin
+	amendment.SubPriority = ev.SubPriority
 	if ev.Priority != nil {
 		amendment.Priority = *ev.Priority
 		amendment.PriorityGranted = amendment.Priority == work.High && (ev.Operator || t.PriorityGranted)

@@ -68,6 +68,8 @@ func (ex *Explainer) whyNoRoom(t *state.Task) Cause {
 		suitable := ex.SuitableGPUs(p, r)
 		if len(suitable) > 0 && !r.NeedsNoGPU() && !slices.ContainsFunc(suitable, ex.InService) {
 			reason.Msg = fmt.Sprintf("needs %s, and no such GPU of pool %s is in service", r, p.Name)
+		} else if t.Spec.AdoptedWorkload != "" && r.CPUMilli+r.MemMiB > 0 {
+			reason.Msg += ", counting only the CPUs and memory that other pods have left"
 		}
 		return Cause{reason, place.ByHardware}
 	}

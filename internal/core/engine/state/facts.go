@@ -246,6 +246,7 @@ type (
 		Pool               string        `json:"pool,omitempty"`             // its new pool, if its own was removed
 		Request            *work.Request `json:"request,omitempty"`          // nil = as it was
 		Begin              *work.Time    `json:"begin,omitempty"`            // nil = as it was
+		SubPriority        *int32        `json:"rank,omitempty"`             // nil = as it was
 		Token              *string       `json:"token,omitempty"`            // its new Spec.ByToken; nil = as it was
 
 		Prediction *forecast.Forecast `json:"said,omitempty"` // its run time under a new time limit; nil = as it was

@@ -50,6 +50,7 @@ func (f SpecChanged) ApplyTo(s *work.Spec) *work.Spec {
 	out.TTLIsPoolDefault = s.TTLIsPoolDefault && f.TTL == s.TTL // A changed TTL is no longer the pool's default.
 	out.Pool = cmp.Or(f.Pool, s.Pool)
 	out.Request = *cmp.Or(f.Request, &s.Request)
+	out.SubPriority = *cmp.Or(f.SubPriority, &s.SubPriority)
 	out.Begin = *cmp.Or(f.Begin, &s.Begin)
 	out.ByToken = *cmp.Or(f.Token, &s.ByToken)
 	return &out
