@@ -43,7 +43,8 @@ func (s *leaderWorkerSet) Gang(p *corev1.Pod, childGang Gang) Gang {
 	g.Staggered = true
 	// A group whose index is beyond the replica count is being scaled down, and wants no pods.
 	// childGang comes from the leaders' StatefulSet, which has more replicas than the spec during a surge.
-	if index, _ := strconv.Atoi(p.Labels[labelGroupIndex]); index >= max(valueOr(s.Spec.Replicas, 1), childGang.DesiredPods) {
+	// With groupIdentity: Hash, the label is no number.
+	if index, err := strconv.Atoi(p.Labels[labelGroupIndex]); err == nil && index >= max(valueOr(s.Spec.Replicas, 1), childGang.DesiredPods) {
 		g.DesiredPods = 0
 	}
 	return g

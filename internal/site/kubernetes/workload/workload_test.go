@@ -117,6 +117,7 @@ func TestGangs(t *testing.T) {
 		"RayJob that autoscales": {[]owner{ray, {"ray.io/v1", "RayJob", `"spec": {"rayClusterSpec": {"enableInTreeAutoscaling": true}}`}}, labels{labelRayGroup: "w"}, "2 of 6 elastic"},
 		"LeaderWorkerSet":        {[]owner{set, {"v1", "Pod", ""}, set, lws}, labels{labelGroupIndex: "1", labelWorkerIndex: "2"}, "3 of 3 group1 staggered"},
 		"group that is removed":  {[]owner{set, lws}, labels{labelGroupIndex: "2", labelWorkerIndex: "0"}, "3 of 0 group2 staggered"},
+		"group named by a hash":  {[]owner{set, lws}, labels{labelGroupIndex: "98765432109876543210f", labelWorkerIndex: "0"}, "3 of 3 group98765432109876543210f staggered"},
 		"StatefulSet":            {[]owner{set}, nil, "1 of 2"},
 		"declared gang":          {[]owner{set}, labels{AnnotationGang: "2"}, "2 of 2 declared staggered"},
 		"Spark":                  {[]owner{{"v1", "Pod", ""}}, nil, "1 of -1"},
