@@ -141,3 +141,150 @@ apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
 metadata: {name: gpupool-tasks}
 spec: {policyName: gpupool-tasks, validationActions: [Deny]}
+---
+# A job has one state, and these webhooks derive its suspend field from that (docs/adr/026-suspending-queued-jobs.md).
+# They have a configuration of their own, so that a server of an earlier release is never asked.
+apiVersion: admissionregistration.k8s.io/v1
+kind: MutatingWebhookConfiguration
+metadata: {name: gpupool-jobs}
+webhooks:
+# A Job that waiting would harm is created suspended.
+- name: hold.gpupool.dev
+  failurePolicy: Ignore # The server finds it when it is back.
+  reinvocationPolicy: IfNeeded
+  admissionReviewVersions: [v1]
+  sideEffects: None
+  timeoutSeconds: 5
+  clientConfig: {service: {namespace: gpupool, name: gpupool, path: /jobs, port: 443}}
+  namespaceSelector: {matchLabels: {gpupool.dev/managed: "true"}}
+  rules:
+  - {apiGroups: [batch], apiVersions: [v1], operations: [CREATE], resources: [jobs]}
+  - {apiGroups: [jobset.x-k8s.io], apiVersions: ["*"], operations: [CREATE], resources: [jobsets]}
+  - {apiGroups: [trainer.kubeflow.org], apiVersions: ["*"], operations: [CREATE], resources: [trainjobs]}
+  - {apiGroups: [kubeflow.org], apiVersions: ["*"], operations: [CREATE], resources: [pytorchjobs, tfjobs, xgboostjobs, paddlejobs, jaxjobs, mpijobs]}
+  - {apiGroups: [ray.io], apiVersions: ["*"], operations: [CREATE], resources: [rayjobs, rayclusters]}
+  matchConditions:
+  - name: no-operator-controls-it
+    expression: >-
+      !has(object.metadata.deletionTimestamp) && !('gpupool.dev/visitor' in object.metadata.?labels.orValue({})) &&
+      !object.metadata.?ownerReferences.orValue([]).exists(r, r.?controller.orValue(false) && r.kind != 'CronJob')
+  - name: asks-for-gpus-or-is-suspended
+    expression: >-
+      object.?spec.?suspend.orValue(object.?spec.?runPolicy.?suspend.orValue(false)) ||
+      'gpupool.dev/paused' in object.metadata.?annotations.orValue({}) || object.kind == 'Job' && (
+      (object.spec.template.spec.containers + object.spec.template.spec.?initContainers.orValue([])).exists(c, c.?resources.?limits.orValue({}).exists(r,
+      (r in ['nvidia.com/gpu', 'nvidia.com/gpu.shared'] || r.startsWith('nvidia.com/mig-')) && string(c.resources.limits[r]) != '0')) ||
+      object.spec.template.spec.?resourceClaims.orValue([]).size() > 0)
+# A sync neither releases a queued job, nor stops one that was written for Kueue.
+- name: state.gpupool.dev
+  failurePolicy: Ignore # The next webhook refuses the writes that would do harm.
+  admissionReviewVersions: [v1]
+  sideEffects: None
+  timeoutSeconds: 5
+  clientConfig: {service: {namespace: gpupool, name: gpupool, path: /jobs, port: 443}}
+  namespaceSelector: {matchLabels: {gpupool.dev/managed: "true"}}
+  rules:
+  - {apiGroups: [batch], apiVersions: [v1], operations: [UPDATE], resources: [jobs]}
+  - {apiGroups: [jobset.x-k8s.io], apiVersions: ["*"], operations: [UPDATE], resources: [jobsets]}
+  - {apiGroups: [trainer.kubeflow.org], apiVersions: ["*"], operations: [UPDATE], resources: [trainjobs]}
+  - {apiGroups: [kubeflow.org], apiVersions: ["*"], operations: [UPDATE], resources: [pytorchjobs, tfjobs, xgboostjobs, paddlejobs, jaxjobs, mpijobs]}
+  - {apiGroups: [ray.io], apiVersions: ["*"], operations: [UPDATE], resources: [rayjobs, rayclusters]}
+  matchConditions:
+  - name: no-operator-controls-it
+    expression: >-
+      !has(object.metadata.deletionTimestamp) && !('gpupool.dev/visitor' in object.metadata.?labels.orValue({})) &&
+      !object.metadata.?ownerReferences.orValue([]).exists(r, r.?controller.orValue(false) && r.kind != 'CronJob')
+  - name: bears-on-its-state
+    expression: >-
+      object.?spec.?suspend.orValue(object.?spec.?runPolicy.?suspend.orValue(false)) !=
+      oldObject.?spec.?suspend.orValue(oldObject.?spec.?runPolicy.?suspend.orValue(false)) ||
+      request.?options.?fieldManager.orValue('') == 'gpupool' ||
+      [object, oldObject].exists(o, ['suspended', 'pausing', 'paused'].exists(k, ('gpupool.dev/' + k) in o.metadata.?annotations.orValue({})))
+# This matches only if the last webhook was not reached, because that undoes both kinds of write.
+- name: sync-while-down.gpupool.dev
+  failurePolicy: Fail
+  admissionReviewVersions: [v1]
+  sideEffects: None
+  timeoutSeconds: 5
+  clientConfig: {service: {namespace: gpupool, name: gpupool, path: /jobs, port: 443}}
+  namespaceSelector: {matchLabels: {gpupool.dev/managed: "true"}}
+  rules:
+  - {apiGroups: [batch], apiVersions: [v1], operations: [UPDATE], resources: [jobs]}
+  - {apiGroups: [jobset.x-k8s.io], apiVersions: ["*"], operations: [UPDATE], resources: [jobsets]}
+  - {apiGroups: [trainer.kubeflow.org], apiVersions: ["*"], operations: [UPDATE], resources: [trainjobs]}
+  - {apiGroups: [kubeflow.org], apiVersions: ["*"], operations: [UPDATE], resources: [pytorchjobs, tfjobs, xgboostjobs, paddlejobs, jaxjobs, mpijobs]}
+  - {apiGroups: [ray.io], apiVersions: ["*"], operations: [UPDATE], resources: [rayjobs, rayclusters]}
+  matchConditions:
+  - name: no-operator-controls-it
+    expression: >-
+      !has(object.metadata.deletionTimestamp) && !('gpupool.dev/visitor' in object.metadata.?labels.orValue({})) &&
+      !object.metadata.?ownerReferences.orValue([]).exists(r, r.?controller.orValue(false) && r.kind != 'CronJob')
+  - name: changes-suspend
+    expression: >-
+      object.?spec.?suspend.orValue(object.?spec.?runPolicy.?suspend.orValue(false)) !=
+      oldObject.?spec.?suspend.orValue(oldObject.?spec.?runPolicy.?suspend.orValue(false))
+  # The second half is restatesKueueManifest in internal/site/kubernetes/workload/managers.go.
+  - name: releases-a-queued-job-or-stops-one-for-kueue
+    expression: >-
+      oldObject.?spec.?suspend.orValue(oldObject.?spec.?runPolicy.?suspend.orValue(false)) ?
+      ['suspended', 'pausing'].exists(k, [object, oldObject].all(o, ('gpupool.dev/' + k) in o.metadata.?annotations.orValue({}))) :
+      'kueue.x-k8s.io/queue-name' in object.metadata.?labels.orValue({}) &&
+      object.metadata.?annotations['gpupool.dev/paused'].orValue('') in ['', 'false'] &&
+      object.metadata.?managedFields.orValue([]).exists(m,
+      (m.?fieldsV1['f:spec']['f:suspend'].hasValue() || m.?fieldsV1['f:spec']['f:runPolicy']['f:suspend'].hasValue()) &&
+      object.metadata.managedFields.exists(n, n.?manager == m.?manager && (n.?manager.orValue('') == 'kubectl-replace' ||
+      n.?operation.orValue('') == 'Apply' && n.?fieldsV1['f:metadata']['f:labels']['f:kueue.x-k8s.io/queue-name'].hasValue() ||
+      n.?fieldsV1['f:metadata']['f:annotations']['f:kubectl.kubernetes.io/last-applied-configuration'].hasValue() ||
+      n.?fieldsV1['f:metadata']['f:annotations']['f:meta.helm.sh/release-name'].hasValue())))
+---
+# The server learns from a dry run what admission makes of a held Job's pods. This policy confines its right to create pods
+# outside its own namespace to such dry runs. Without the ClusterRoleBinding below, it goes by the Job's template.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata: {name: gpupool-probe}
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    resourceRules: [{apiGroups: [""], apiVersions: [v1], operations: [CREATE], resources: [pods]}]
+  matchConditions:
+  - name: by-gpupool-elsewhere
+    expression: "request.userInfo.username == 'system:serviceaccount:gpupool:gpupool' && request.namespace != 'gpupool'"
+  - name: for-real
+    expression: "!request.dryRun"
+  validations:
+  # With kubernetes.namespace, an admin has given it the Role of rights.yaml in another namespace.
+  - expression: "authorizer.group('').resource('pods').namespace(request.namespace).check('delete').allowed()"
+    message: "outside its namespace, gpupool may only try a pod in a dry run"
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata: {name: gpupool-probe}
+spec: {policyName: gpupool-probe, validationActions: [Deny]}
+---
+# This denies the dry run before a full ResourceQuota can, and quotes the pod in its message.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingWebhookConfiguration
+metadata: {name: gpupool-probe}
+webhooks:
+- name: probe.gpupool.dev
+  failurePolicy: Ignore
+  admissionReviewVersions: [v1]
+  sideEffects: None
+  timeoutSeconds: 5
+  clientConfig: {service: {namespace: gpupool, name: gpupool, path: /probe, port: 443}}
+  namespaceSelector: {matchLabels: {gpupool.dev/managed: "true"}}
+  rules: [{apiGroups: [""], apiVersions: [v1], operations: [CREATE], resources: [pods]}]
+  matchConditions:
+  - name: is-a-probe
+    expression: "request.dryRun && request.?options.?fieldManager.orValue('') == 'gpupool-probe'"
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata: {name: gpupool-probe}
+rules: [{apiGroups: [""], resources: [pods], verbs: [create]}]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata: {name: gpupool-probe}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: gpupool-probe}
+subjects: [{kind: ServiceAccount, name: gpupool, namespace: gpupool}]

@@ -1,6 +1,6 @@
 # For Kubernetes 1.36 and later, in addition to gate.yaml. The API server itself makes the changes
-# that the webhook would make, and never calls the webhook. GPU pods can then be created while
-# gpupool is down. internal/site/kubernetes/webhook/mutate.go must make the same changes.
+# that the webhook would make to pods, and does not call it for them. GPU pods can then be created
+# while gpupool is down. internal/site/kubernetes/webhook/mutate.go must make the same changes.
 apiVersion: admissionregistration.k8s.io/v1
 kind: MutatingAdmissionPolicy
 metadata: {name: gpupool}

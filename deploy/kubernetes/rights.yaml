@@ -15,7 +15,10 @@ rules:
 - {apiGroups: [""], resources: [pods], verbs: [get, list, watch, patch]}
 - {apiGroups: [""], resources: [pods/log], verbs: [get]} # Optional outside gpupool's namespace: without it, gpupool logs prints the kubectl command.
 - {apiGroups: [""], resources: [persistentvolumes, persistentvolumeclaims], verbs: [list, watch]}
-- {apiGroups: [""], resources: [namespaces, resourcequotas], verbs: [list]}
+- {apiGroups: [""], resources: [namespaces], verbs: [list]}
+- {apiGroups: [""], resources: [resourcequotas], verbs: [list, watch]}
+- {apiGroups: [scheduling.k8s.io], resources: [priorityclasses], verbs: [get]}
+- {apiGroups: [kueue.x-k8s.io], resources: [workloadpriorityclasses], verbs: [get]}
 - {apiGroups: [policy], resources: [poddisruptionbudgets], verbs: [list]}
 - {apiGroups: [storage.k8s.io], resources: [storageclasses], verbs: [list, watch]}
 - {apiGroups: [""], resources: [pods/eviction, events], verbs: [create]}
@@ -27,18 +30,19 @@ rules:
 - {apiGroups: [resource.k8s.io], resources: [resourceclaims/status, resourceclaims/binding], verbs: [update]}
 - {apiGroups: [admissionregistration.k8s.io], resources: [mutatingadmissionpolicybindings], resourceNames: [gpupool], verbs: [get]}
 # Publish the webhook's CA certificates.
-- {apiGroups: [admissionregistration.k8s.io], resources: [mutatingwebhookconfigurations], resourceNames: [zz-gpupool], verbs: [get, patch]}
+- {apiGroups: [admissionregistration.k8s.io], resources: [mutatingwebhookconfigurations], resourceNames: [zz-gpupool, gpupool-jobs], verbs: [get, patch]}
+- {apiGroups: [admissionregistration.k8s.io], resources: [validatingwebhookconfigurations], resourceNames: [gpupool-probe], verbs: [get, patch]}
 # Read owners to find gangs. A pod of a kind that is not listed here is queued alone and never
 # preempted, so list only kinds that replace an evicted pod.
 - {apiGroups: [apps], resources: [deployments, replicasets, statefulsets, daemonsets], verbs: [get]}
 - {apiGroups: [ray.io, kubeflow.org, leaderworkerset.x-k8s.io], resources: ["*"], verbs: [get]}
 # Suspend and resume whole jobs, on preemption and in the queue.
-- {apiGroups: [batch], resources: [jobs], verbs: [get, list, patch]}
+- {apiGroups: [batch], resources: [jobs], verbs: [get, list, watch, patch]}
 - {apiGroups: [batch], resources: [jobs/status], verbs: [patch]}
-- {apiGroups: [jobset.x-k8s.io], resources: [jobsets], verbs: [get, list, patch]}
-- {apiGroups: [trainer.kubeflow.org], resources: [trainjobs], verbs: [get, list, patch]}
-- {apiGroups: [kubeflow.org], resources: [pytorchjobs, tfjobs, xgboostjobs, paddlejobs, jaxjobs, mpijobs], verbs: [get, list, patch]}
-- {apiGroups: [ray.io], resources: [rayjobs, rayclusters], verbs: [get, list, patch]}
+- {apiGroups: [jobset.x-k8s.io], resources: [jobsets], verbs: [get, list, watch, patch]}
+- {apiGroups: [trainer.kubeflow.org], resources: [trainjobs], verbs: [get, list, watch, patch]}
+- {apiGroups: [kubeflow.org], resources: [pytorchjobs, tfjobs, xgboostjobs, paddlejobs, jaxjobs, mpijobs], verbs: [get, list, watch, patch]}
+- {apiGroups: [ray.io], resources: [rayjobs, rayclusters], verbs: [get, list, watch, patch]}
 - {apiGroups: [kubeflow.org], resources: [notebooks], verbs: [get, patch]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1

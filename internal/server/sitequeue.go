@@ -74,6 +74,12 @@ func (q siteQueue) Amend(ctx context.Context, id work.TaskID, r work.Request) er
 	return err
 }
 
+// SetSubPriority implements site.Queue.
+func (q siteQueue) SetSubPriority(ctx context.Context, id work.TaskID, value int32) error {
+	_, err := q.Apply(ctx, engine.ChangeSpec{Task: id, SubPriority: &value, By: siteActor})
+	return err
+}
+
 // Cancel implements site.Queue.
 func (q siteQueue) Cancel(ctx context.Context, id work.TaskID) error {
 	_, err := q.Apply(ctx, engine.Cancel{Task: id, By: siteActor})

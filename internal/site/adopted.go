@@ -40,6 +40,8 @@ type Queue interface {
 	Hold(ctx context.Context, id work.TaskID, on bool) error
 	// Amend replaces the resource request of a queued task, which keeps its queue position.
 	Amend(ctx context.Context, id work.TaskID, r work.Request) error
+	// SetSubPriority changes work.Spec.SubPriority of a queued task.
+	SetSubPriority(ctx context.Context, id work.TaskID, value int32) error
 	// Cancel cancels a task whose pods will not be created again.
 	Cancel(ctx context.Context, id work.TaskID) error
 	// Adopted lists the unfinished tasks of external workloads.
@@ -73,6 +75,10 @@ type PodSync interface {
 	NoteObstacles(ctx context.Context, obstacles work.PodObstacles)
 	// KeptByBudgets lists the protected tasks that keep a queued task from its guaranteed quota.
 	KeptByBudgets() []work.TaskID
+	// Outranked lists the running tasks that a queued task may preempt now by its priority, the least urgent first.
+	Outranked(id work.TaskID) []work.TaskID
+	// WithinGuarantee reports whether a tenant's guaranteed quota has room for some more thousandths of GPUs.
+	WithinGuarantee(tenant string, milli int) bool
 	// TenantOf returns the current tenant of a namespace.
 	TenantOf(namespace string) string
 	// NoteStatus sets the status messages of running tasks.
@@ -127,6 +133,7 @@ type Adopted struct {
 	Name           string // the backend's name for the task's pods
 	Members        int    // the number of pods
 	Request        work.Request
+	SubPriority    int32
 	Queued         bool // queued or held
 	Held           bool // it may not start until it is released
 	HeldAfterLimit bool // held because a time limit or an idle policy ended the workload's previous task

@@ -15,8 +15,8 @@ so it may also run beside a server: its variable makes it check that gpupool is 
 {{- $_ := mergeOverwrite $pod (dict "containers" (list $container) "restartPolicy" "Never" "serviceAccountName" $name "terminationGracePeriodSeconds" 1) }}
 {{- if eq $pod.priorityClassName "gpupool" }}{{ $_ := unset $pod "priorityClassName" }}{{ end }}
 {{- $removeGate := dict "apiGroups" (list "admissionregistration.k8s.io") "verbs" (list "delete")
-  "resources" (list "mutatingwebhookconfigurations" "mutatingadmissionpolicies" "mutatingadmissionpolicybindings" "validatingadmissionpolicybindings")
-  "resourceNames" (list "zz-gpupool" "gpupool" "gpupool-slices" "gpupool-jobs" "gpupool-reruns") }}
+  "resources" (list "mutatingwebhookconfigurations" "validatingwebhookconfigurations" "mutatingadmissionpolicies" "mutatingadmissionpolicybindings" "validatingadmissionpolicybindings")
+  "resourceNames" (list "zz-gpupool" "gpupool" "gpupool-slices" "gpupool-jobs" "gpupool-reruns" "gpupool-probe") }}
 {{- $rbac := "rbac.authorization.k8s.io" }}
 {{- $template := dict "metadata" (dict "labels" (dict "app" $name "sidecar.istio.io/inject" "false")) "spec" $pod }}
 {{- range $i, $x := list

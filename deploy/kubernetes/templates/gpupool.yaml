@@ -46,6 +46,9 @@
 {{- $secret := dict }}
 {{- $server := dict }}
 {{- $rules := list }}
+{{- /* helm template knows no kinds at all, and helm upgrade --reuse-values no new value. */}}
+{{- $cannotConfine := and (.Capabilities.APIVersions.Has "v1/Pod") (not (.Capabilities.APIVersions.Has "admissionregistration.k8s.io/v1/ValidatingAdmissionPolicy")) }}
+{{- $mayProbe := and (ne (toString .Values.probePods) "false") (not $cannotConfine) }}
 {{- $files := list "rights.yaml" "gate.yaml" "server.yaml" }}
 {{- if .Capabilities.APIVersions.Has "admissionregistration.k8s.io/v1/MutatingAdmissionPolicy" }}
 {{- $files = append $files "policy.yaml" }}
@@ -57,7 +60,7 @@
 {{- $_ := unset $x "data" }}
 {{- $_ := set $x "stringData" (merge (dict "config.yaml" (toYaml $.Values.settings)) $.Values.files) }}
 {{- $secret = $x }}
-{{- else if eq $x.kind "ClusterRole" }}
+{{- else if and (eq $x.kind "ClusterRole") (eq $x.metadata.name "gpupool") }}
 {{- $rules = $x.rules }}
 {{- else if and (eq $x.kind "Service") (get ($.Values.serviceMonitor | default dict) "enabled") }}
 {{- $_ := set $x.metadata "labels" (dict "app" "gpupool") }}
@@ -94,7 +97,8 @@
 {{- $_ := set $volume.resources.requests "storage" $.Values.storage.size }}
 {{- with $.Values.storage.class }}{{ $_ := set $volume "storageClassName" . }}{{ end }}
 {{- end }}
-{{- if ne $x.kind "Namespace" }}
+{{- $isWithheld := and (hasPrefix "ClusterRole" $x.kind) (eq $x.metadata.name "gpupool-probe") (not $mayProbe) }}
+{{- if not (or (eq $x.kind "Namespace") $isWithheld) }}
 ---
 {{ toYaml $x }}
 {{- end }}

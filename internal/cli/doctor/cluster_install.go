@@ -22,7 +22,7 @@ type drift struct {
 }
 
 // manifestDrift compares each admission object of a manifest with the live object. Inside the cluster it skips objects
-// that it may not read, because the server's ServiceAccount can read only the two that gate pods.
+// that it may not read, because the server's ServiceAccount can read only those that it maintains, and the one that gates pods.
 func (cc *clusterChecker) manifestDrift(file string) (drift, error) {
 	var d drift
 	text, err := deploy.Objects.ReadFile(file)
@@ -36,6 +36,9 @@ func (cc *clusterChecker) manifestDrift(file string) (drift, error) {
 		}
 		metadata, _ := want["metadata"].(map[string]any)
 		kind, name := fmt.Sprint(want["kind"]), fmt.Sprint(metadata["name"])
+		if strings.HasPrefix(kind, "ClusterRole") { // An admin may withhold the right to probe pods.
+			continue
+		}
 		resource := strings.Replace(strings.ToLower(kind)+"s", "policys", "policies", 1)
 		switch code, err := cc.get(admissionAPI+"/"+resource+"/"+name, &live); {
 		case code == http.StatusForbidden && cc.inCluster: // Skip it.

@@ -37,7 +37,7 @@ func TestSchemaAgreesWithChart(t *testing.T) {
 		"ingress":        closed(schema{"host": text, "className": text, "tlsSecret": text, "annotations": mapping, "modelsOnly": flag}),
 		"httpRoute":      closed(schema{"parentRefs": list, "hostnames": list, "modelsOnly": flag, "requestTimeout": duration}),
 		"prometheusRule": closed(schema{"enabled": flag, "labels": mapping}),
-		"existingSecret": text, "modelSecret": text, "testAfterSync": flag,
+		"existingSecret": text, "modelSecret": text, "testAfterSync": flag, "probePods": flag,
 		"podOverlay":     closed(schema{"metadata": mapping, "spec": mapping}),
 		"serviceMonitor": closed(schema{"enabled": schema{"type": "boolean"}, "labels": mapping}),
 		"settings":       settingSchema(reflect.TypeFor[Config]()),

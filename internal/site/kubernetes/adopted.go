@@ -101,6 +101,7 @@ func (c *Cluster) ungateAndBind(ctx context.Context, s runner.Spec, gatedPod *co
 		s.Host = node
 	}
 	owner, _ := c.owners.WorkloadOf(ctx, gatedPod, time.Time{}) // After an error, the intake adds the label.
+	defer c.binder.NoteBound(gatedPod)
 	pod, err := c.binder.Ungate(ctx, gatedPod, s, steering, owner.Reruns)
 	if err != nil {
 		return err

@@ -14,14 +14,14 @@ import (
 	"github.com/gpupool/gpupool/internal/site/kubernetes/kubeapi"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/multicluster"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/podctl"
-	"github.com/gpupool/gpupool/internal/site/kubernetes/webhook"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/workload"
 )
 
 // admissionObjectPaths are the admission objects that change new pods and Jobs, or keep an admin from ungating pods.
 // The policies are listed because kubectl delete -k misses them if policy.yaml was applied separately.
 var admissionObjectPaths = []string{
-	webhook.ConfigurationPath, kubeapi.PolicyBinding, kubeapi.PolicyBinding + "-slices", kubeapi.PolicyBinding + "-jobs",
+	kubeapi.JobWebhooks, kubeapi.ProbeWebhook,
+	kubeapi.PodWebhooks, kubeapi.PolicyBinding, kubeapi.PolicyBinding + "-slices", kubeapi.PolicyBinding + "-jobs",
 	kubeapi.AdmissionAPI + "/mutatingadmissionpolicies/gpupool", kubeapi.AdmissionAPI + "/mutatingadmissionpolicies/gpupool-slices",
 	kubeapi.AdmissionAPI + "/mutatingadmissionpolicies/gpupool-jobs", kubeapi.AdmissionAPI + "/validatingadmissionpolicybindings/gpupool",
 	kubeapi.PolicyBinding + "-reruns", kubeapi.AdmissionAPI + "/mutatingadmissionpolicies/gpupool-reruns",
@@ -103,7 +103,7 @@ func releaseCluster(ctx context.Context, a *kubeapi.Client) (pods, jobs int, err
 	}
 
 	for _, path := range workload.SuspendableCollections() {
-		n, resumeErr := c.evictor.ResumeAll(ctx, path, nil /* except */)
+		n, resumeErr := c.evictor.ResumeAll(ctx, path)
 		jobs += n
 		err = errors.Join(err, resumeErr)
 	}

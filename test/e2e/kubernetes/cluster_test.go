@@ -19,8 +19,8 @@ import (
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 	"github.com/gpupool/gpupool/internal/site/kubernetes"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/controlplane"
+	"github.com/gpupool/gpupool/internal/site/kubernetes/kubeapi"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/nodetest"
-	"github.com/gpupool/gpupool/internal/site/kubernetes/webhook"
 	"github.com/gpupool/gpupool/test/harness"
 )
 
@@ -352,7 +352,7 @@ func TestKubernetesExplainsQueuedPods(t *testing.T) {
 			return strings.Contains(said, "huge in namespace research") && strings.Contains(said, "can never fit")
 		})
 	}
-	_, err := c.Call(c.ctx, http.MethodDelete, webhook.ConfigurationPath, nil)
+	_, err := c.Call(c.ctx, http.MethodDelete, kubeapi.PodWebhooks, nil)
 	harness.Must(t, err)
 	c.until("no pod is gated", func() bool { _, wait := c.countPods("research"); return wait == 0 })
 }

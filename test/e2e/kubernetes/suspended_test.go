@@ -120,13 +120,7 @@ func (x *team) remove(path string) {
 func TestKubernetesSuspendedJobs(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 0)
-	pool := c.Ready(c.ctx)
-	var all sync.WaitGroup
-	defer all.Wait()
-	for name, scenario := range map[string]struct {
-		gpus int
-		run  func(*team)
-	}{
+	runTeams(t, c, map[string]teamScenario{
 		"preempted": {1, (*team).waitsAfterAPreemption},
 		"gangs":     {4, (*team).gangsShareAQuota},
 		"order":     {4, (*team).laterJobsLeaveTheQuotaToAGang},
@@ -135,7 +129,19 @@ func TestKubernetesSuspendedJobs(t *testing.T) {
 		"users":     {1, (*team).usersHaveTheLastWord},
 		"kueue":     {1, (*team).movesFromKueue},
 		"sweep":     {2, (*team).sweepWaitsWhole},
-	} {
+	})
+}
+
+type teamScenario struct {
+	gpus int
+	run  func(*team)
+}
+
+func runTeams(t *testing.T, c *realCluster, scenarios map[string]teamScenario) {
+	pool := c.Ready(c.ctx)
+	var all sync.WaitGroup
+	defer all.Wait()
+	for name, scenario := range scenarios {
 		all.Go(func() { // With t.Parallel, they would wait for other tests' slots while the cluster's time runs out.
 			t.Run(name, func(t *testing.T) {
 				scenario.run(newTeam(&realCluster{c.Plane, &harness.Server{T: t, Data: c.Data}, c.ctx}, pool, name, scenario.gpus))
@@ -156,14 +162,14 @@ func (x *team) waitsAfterAPreemption() {
 	x.complete("low", 1)
 }
 
-// gangsShareAQuota lets each of two gangs create one of its two pods.
+// gangsShareAQuota has room for only one pod of each of two gangs.
 func (x *team) gangsShareAQuota() {
 	limitTo := func(gpus int) object { return object{"hard": object{"requests.nvidia.com/gpu": gpus}} }
 	x.quota("gpus", limitTo(1))
 	x.submit("a", asGang())
 	x.awaitSuspended("a")
 	x.submit("b", asGang())
-	x.awaitEvent("b", "is not queued until its whole gang can be created")
+	x.awaitEvent("b", "held until its pods can be created")
 	x.change("/api/v1/namespaces/"+x.name+"/resourcequotas/gpus", object{"spec": limitTo(2)})
 	x.complete("a", 2)
 	x.complete("b", 2)
@@ -175,7 +181,7 @@ func (x *team) laterJobsLeaveTheQuotaToAGang() {
 	x.submit("ahead", nil)
 	x.awaitRunning("ahead", 1)
 	x.submit("gang", asGang())
-	x.awaitEvent("gang", "is not queued until its whole gang can be created")
+	x.awaitEvent("gang", "held until its pods can be created")
 	x.submit("later", nil)
 	x.awaitSuspended("later")
 	x.complete("ahead", 1)
@@ -204,6 +210,7 @@ func (x *team) podsDoNotCome() {
 	x.awaitRunning("ahead", 1)
 	x.submit("next", withDeadline())
 	x.awaitSuspended("next")
+	x.awaitQueued(1)
 	before := x.queued()
 	x.label("pod-security.kubernetes.io/enforce", "restricted")
 	x.complete("ahead", 1)
@@ -227,10 +234,9 @@ func (x *team) usersHaveTheLastWord() {
 	x.remove(x.path("deleted"))
 	x.change(x.path("kept"), object{"metadata": object{"annotations": object{"gpupool.dev/suspended": nil}}})
 	x.change(x.path("resumed"), object{"spec": object{"suspend": false}})
-	x.awaitEvent("resumed", "someone else has resumed it")
 	x.awaitQueued(1)
-	if x.isSuspended("resumed") {
-		x.T.Error("it was suspended again")
+	if !x.isSuspended("resumed") {
+		x.T.Error("it has left the queue, so its deadline runs")
 	}
 	x.complete("ahead", 1)
 	x.complete("resumed", 1)
@@ -243,10 +249,9 @@ func (x *team) movesFromKueue() {
 	x.submit("train", object{"suspend": true})
 	x.awaitRunning("train", 1)
 	x.change(x.path("train"), object{"spec": object{"suspend": true}}) // as Argo CD's self-heal does
-	x.awaitEvent("train", "stays suspended")
 	x.submit("next", object{"suspend": true})
+	x.complete("train", 1)
 	x.complete("next", 1)
-	x.awaitSuspended("train")
 }
 
 func (x *team) sweepWaitsWhole() {

@@ -1,6 +1,7 @@
 package query
 
 import (
+	"cmp"
 	"fmt"
 	"math"
 	"slices"
@@ -33,6 +34,8 @@ func (r Reader) Adopted() (out []site.Adopted) {
 			Epoch:   t.Epoch,
 			Request: t.Spec.Request,
 			Tenant:  t.Tenant(),
+
+			SubPriority: t.Spec.SubPriority,
 		}
 		a.Inferred = t.Spec.InferredGang           // Its pods were grouped heuristically, and may outlive each other.
 		a.HeldAfterLimit = t.OnHold && t.Spec.Hold // A time limit or an idle policy ended the workload's previous task.
@@ -104,6 +107,36 @@ func (r Reader) Headroom(namespace string) (tenant string, milli int) {
 		milli = int(t.LimitGPUs*1000) - st.Usage(tenant).Milli
 	}
 	return tenant, milli
+}
+
+// WithinGuarantee reports whether a tenant's guaranteed quota has room for some more thousandths of GPUs.
+func (r Reader) WithinGuarantee(tenant string, milli int) bool {
+	st := r.lock()
+	defer st.Unlock()
+	return st.HasGuaranteeFor(tenant, milli)
+}
+
+// Outranked lists the running tasks that a queued task may preempt now by its priority, the least urgent and newest first.
+func (r Reader) Outranked(id work.TaskID) (ids []work.TaskID) {
+	st := r.lock()
+	defer st.Unlock()
+	t := st.Task(id)
+	if t == nil || !t.PreemptsLower() {
+		return nil
+	}
+	var victims []*engine.Task
+	for _, v := range st.Tasks() {
+		if v.Lease() != nil && t.MayPreemptByPriority(v) && st.liveNow() >= t.MayPreemptAt(v) {
+			victims = append(victims, v)
+		}
+	}
+	slices.SortFunc(victims, func(a, b *engine.Task) int {
+		return cmp.Or(cmp.Compare(b.Spec.Priority, a.Spec.Priority), cmp.Compare(a.Spec.SubPriority, b.Spec.SubPriority), cmp.Compare(b.ID, a.ID))
+	})
+	for _, v := range victims {
+		ids = append(ids, v.ID)
+	}
+	return ids
 }
 
 // BoundParts returns the allocation of each listed member whose attempt is still current.

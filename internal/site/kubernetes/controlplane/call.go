@@ -60,6 +60,9 @@ func (p *Plane) send(ctx context.Context, method, url string, body []byte) (*htt
 	if method == http.MethodPatch {
 		r.Header.Set("Content-Type", "application/merge-patch+json")
 	}
+	if r.URL.Query().Has("force") { // Only a server-side apply has that parameter.
+		r.Header.Set("Content-Type", "application/apply-patch+yaml")
+	}
 	return p.http.Do(r)
 }
 

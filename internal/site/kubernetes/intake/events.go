@@ -66,6 +66,9 @@ func (in *Intake) explain(tasks []*podTask) {
 	reasons := in.q.PendingReasons(ids)
 	for _, task := range tasks {
 		pods, _ := in.Pods.GatedPodsOf(task.TaskPods)
+		if text := in.describeHostShortage(pods); text != "" && !task.Held { // The engine sees only what those pods leave of a node.
+			reasons[task.Task] = fmt.Sprintf("queued as task %d: %s", task.Task, text)
+		}
 		for _, p := range pods {
 			if task.obstacle != "" {
 				in.recordEvent(p, fmt.Sprintf("queued as task %d, and held until %s", task.Task, task.obstacle))

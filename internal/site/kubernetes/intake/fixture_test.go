@@ -34,6 +34,9 @@ type recordingQueue struct {
 	isAtLimit  bool
 	obstacles  work.PodObstacles
 	kept       []work.TaskID // by budgets
+
+	outranked    []work.TaskID
+	hasGuarantee bool
 }
 
 func (q *recordingQueue) record(format string, args ...any) {
@@ -54,6 +57,7 @@ func (q *recordingQueue) Submit(_ context.Context, specs []work.Spec) (out []sit
 		id := work.TaskID(len(q.specs))
 		q.tasks = append(q.tasks, site.Adopted{
 			Task: id, Name: s.AdoptedWorkload, Members: s.Request.Members, Request: s.Request, Queued: true, Inferred: s.InferredGang, Tenant: s.Tenant,
+			SubPriority: s.SubPriority,
 		})
 		out = append(out, site.Submitted{Task: id})
 	}
@@ -263,3 +267,11 @@ func (*recordingQueue) QueuedWorkers() map[work.TaskID]work.Request { return nil
 
 func (q *recordingQueue) NoteObstacles(_ context.Context, o work.PodObstacles) { q.obstacles = o }
 func (q *recordingQueue) KeptByBudgets() []work.TaskID                         { return q.kept }
+func (q *recordingQueue) Outranked(work.TaskID) []work.TaskID                  { return q.outranked }
+func (q *recordingQueue) WithinGuarantee(string, int) bool                     { return q.hasGuarantee }
+
+func (q *recordingQueue) SetSubPriority(_ context.Context, id work.TaskID, value int32) error {
+	q.record("sub-priority %d", value)
+	q.tasks[slices.IndexFunc(q.tasks, func(a site.Adopted) bool { return a.Task == id })].SubPriority = value
+	return nil
+}

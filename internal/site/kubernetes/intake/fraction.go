@@ -26,6 +26,10 @@ func (in *Intake) recreatePodForFreeDevice(ctx context.Context, queued []queuedG
 		rejected := gang.task == 0 // The scheduler did not accept the submission.
 		if otherSizeIsFree && (rejected || in.q.NeedsCapacity(gang.task)) {
 			in.recordEvent(p, "is recreated, so that it can use a free "+string(device))
+			if job := in.jobs.of(gang.group.UID).suspended; job != nil && job.isProbed {
+				in.dropStandIns(job) // It is probed again.
+				return
+			}
 			if standin.Is(p) {
 				in.resumeOwnerOf(ctx, p)
 				return

@@ -32,6 +32,7 @@ type group struct {
 	unassigned     []*corev1.Pod // gated pods that belong to no task yet
 	hasPodRules    bool          // one of its pods has had some; see syncPodRules
 	exceedsCluster bool          // the last submission could never fit on the existing nodes
+	reservedUntil  time.Time     // see reserve.go
 	tasks          []*podTask
 
 	lastArrival      time.Time // when its latest pod was added
@@ -127,11 +128,15 @@ func schedulingAnnotations() []string {
 // workloadOf returns a pod's workload. Owners that were cached before since are read again.
 func (in *Intake) workloadOf(ctx context.Context, p *corev1.Pod, since time.Time) (workload.Workload, error) {
 	w, err := in.Owners.WorkloadOf(ctx, p, since)
-	// A gang with mixed GPU counts that was rejected as too large becomes one gang per pod size (see recordSubmission).
+	return in.withSplitGang(w), err
+}
+
+// withSplitGang makes a gang with mixed GPU counts that was rejected as too large one gang per pod size (see recordSubmission).
+func (in *Intake) withSplitGang(w workload.Workload) workload.Workload {
 	if split := in.jobs.of(w.UID).splitGangs; split != nil && slices.Contains(split, replicaGroupKey(w)) {
 		w.Gang = w.Gang.WithSameGPUCount()
 	}
-	return w, err
+	return w
 }
 
 // assignGroup adds a pod to its group, and returns that group's name. It returns "" if the pod cannot be
@@ -170,6 +175,13 @@ func (in *Intake) assignGroup(ctx context.Context, p *corev1.Pod) string {
 	}
 	if job := in.jobs.of(w.UID).resumed; job != nil {
 		job.arrived++
+	}
+	in.warnOfPodsKueueKeys(p, w)
+	if w.InPodGroup(p) {
+		var isComplete bool
+		if w, isComplete = in.podGroupOf(ctx, p); !isComplete {
+			return ""
+		}
 	}
 	in.warnOfUnreadableOwner(p, w)
 	if w.CountsDeletions {

@@ -25,8 +25,16 @@ func (in *Intake) obstacleOfNewTask(ctx context.Context, g *group, pods []*corev
 	if in.Nodes.AwaitsLabels(pods[0]) {
 		return awaitsLabels
 	}
+	namespace := g.Ref.Namespace
+	q := in.rooms.queues[namespace]
+	if job := in.jobs.of(g.UID).suspended; job != nil && job.isProbed && len(in.rooms.byNamespace[namespace]) > 0 {
+		if q == nil {
+			q = in.newRoomQueue(namespace, nil)
+			in.rooms.queues[namespace] = q
+		}
+		return in.admit(q, &quotaWaiter{job: job, pods: pods, needsRoom: true, isHeld: true})
+	}
 	// Real pods may be missing from the last listing of the quotas, so they are charged too. The next round corrects that.
-	q := in.rooms.queues[g.Ref.Namespace]
 	if q != nil && q.hasWaiters() && in.canGiveWay(ctx, g, pods) && in.admit(q, &quotaWaiter{pods: pods, needsRoom: true, isHeld: true}) != "" {
 		return awaitsTurn
 	}

@@ -15,7 +15,6 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
-	"k8s.io/apimachinery/pkg/types"
 
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/site"
@@ -82,6 +81,8 @@ type Intake struct {
 	groups map[string]*group // sets of interchangeable pods, by name
 	jobs   records[jobRecord]
 	pods   records[podRecord]
+	feed   jobFeed
+	probes []*probe // under way or waiting, the oldest first
 
 	resyncCount    int           // spreads periodic work over several resyncs
 	ownerReadsLeft int           // this resync's remaining budget; see readsPerResync
@@ -98,15 +99,14 @@ type Intake struct {
 	budgets              budgetState
 	rooms                roomState
 	claimCache           map[string]podinfo.ClaimedGPUs // claims and their templates, as read since the last resync
+	priorityCache        map[string]priorityClass       // by API path, likewise
 	publishedAnnotations map[string]string              // on the server's ServiceAccount
 	lostManagedLabel     map[string]bool                // namespaces that were managed, and whether they have lost their label
 	restoredOutside      map[string]bool                // namespaces; see restoreUnmanagedJobs
 	refusedListings      map[string]bool                // by resource; see noteListing
 	noPlaceholdersLeft   bool
-	lastTurn             map[turn]time.Time   // see nextFor
-	staysSuspended       map[types.UID]int64  // the generation at which a job for Kueue was told so
-	absentUntil          map[string]time.Time // by collection; see listJobs
-	nextJobList          time.Time
+	lastTurn             map[turn]time.Time // see nextFor
+	reservedAt           time.Time          // see syncReservations
 
 	// What the engine was last told, or has yet to be.
 	nodeSets    map[string][]string      // see defineNodeSets
@@ -123,6 +123,8 @@ func New(deps Deps, q site.Queue) *Intake {
 		groups:               map[string]*group{},
 		jobs:                 records[jobRecord]{},
 		pods:                 records[podRecord]{},
+		feed:                 jobFeed{wake: make(chan struct{}, 1)},
+		priorityCache:        map[string]priorityClass{},
 		events:               make(chan podEvent, maxPendingEvents),
 		warnedAt:             map[ownerEvent]time.Time{},
 		claimCache:           map[string]podinfo.ClaimedGPUs{},
@@ -130,8 +132,6 @@ func New(deps Deps, q site.Queue) *Intake {
 		lostManagedLabel:     map[string]bool{},
 		refusedListings:      map[string]bool{},
 		lastTurn:             map[turn]time.Time{},
-		staysSuspended:       map[types.UID]int64{},
-		absentUntil:          map[string]time.Time{},
 		nodeSets:             map[string][]string{},
 		podRules:             map[string]work.PodRules{},
 	}
@@ -161,7 +161,8 @@ func (in *Intake) Run(ctx context.Context, wg *sync.WaitGroup) {
 	}
 
 	in.syncReruns(ctx)
-	in.recoverTasks(ctx)
+	in.recoverTasks()
+	in.watchJobs(ctx, wg)
 
 	wg.Go(func() { in.sendEvents(ctx) })
 	in.publish(ctx) // Tell the admission webhook which GPU resources the cluster has.
@@ -174,14 +175,19 @@ func (in *Intake) Run(ctx context.Context, wg *sync.WaitGroup) {
 		if changes.Misplaced { // kube-scheduler bound a pod to another node than gpupool chose.
 			in.syncBindings(ctx)
 		}
+		for _, group := range changes.Interrupted {
+			in.noteInterruption(group)
+		}
 		in.admitArrivals(ctx, changes.Arrived)
 		in.handleDepartures(ctx, changes.ToReconcile)
+		in.handleJobChanges(ctx)
 		if len(changes.Arrived)+len(changes.ToReconcile) > 0 {
 			continue
 		}
 		select {
 		case <-ctx.Done():
 		case <-changes.Next:
+		case <-in.feed.wake:
 		case <-tick:
 			if time.Since(resynced) >= resyncEvery {
 				in.runPeriodicWork(ctx)
@@ -189,7 +195,10 @@ func (in *Intake) Run(ctx context.Context, wg *sync.WaitGroup) {
 			}
 			in.explainedSinceTick = 0
 			in.submitGroups(ctx, in.deferredGroups())
+			in.syncAllJobs(ctx)
 			in.syncSuspensions(ctx)
+			in.syncClocks(ctx)
+			in.syncReservations(ctx)
 			if !in.Binder.IsBusy() { // in a burst, the API server's time is better spent on pods that can start
 				in.explain(in.dueForExplanation())
 			}
@@ -197,9 +206,8 @@ func (in *Intake) Run(ctx context.Context, wg *sync.WaitGroup) {
 	}
 }
 
-// recoverTasks takes over the tasks that were recovered from the journal, and the jobs that an earlier server has suspended.
-func (in *Intake) recoverTasks(ctx context.Context) {
-	knownJobPaths := map[string]bool{}
+// recoverTasks takes over the tasks that were recovered from the journal.
+func (in *Intake) recoverTasks() {
 	for _, pods := range in.Pods.StartTracking(in.q) {
 		g := in.group(pods.Name)
 		task := &podTask{TaskPods: pods}
@@ -209,18 +217,8 @@ func (in *Intake) recoverTasks(ctx context.Context) {
 			task.incompleteSince = time.Now()
 		}
 		g.tasks = append(g.tasks, task)
-		knownJobPaths[g.Path] = true
 		if task.LostPodWhileDown {
 			in.jobs.edit(g.UID).uncheckedPath = g.Path
-		}
-	}
-	for _, job := range in.listJobs(ctx, workload.LabelQueued) {
-		in.takeOver(ctx, job)
-		knownJobPaths[job.workload().Path] = true
-	}
-	for _, path := range workload.SuspendableCollections() { // An earlier installation may have left suspended jobs, which have no pods.
-		if _, err := in.Evictor.ResumeAll(ctx, path, knownJobPaths); err != nil {
-			in.Log.Warn("jobs suspended by another gpupool installation may stay suspended", "kind", path, "err", err)
 		}
 	}
 }

@@ -31,6 +31,7 @@ const inferredGangWait = 20 * time.Second
 type ownerStatus struct {
 	state           workload.State
 	isDeleted       bool
+	isQueued        bool // it creates no pod before it is placed again
 	hasDesiredCount bool // surplus is valid
 	surplus         int  // existing pods minus desired pods
 }
@@ -65,8 +66,9 @@ func (in *Intake) syncOwner(ctx context.Context, g *group) *ownerStatus {
 	if status.state != workload.Active {
 		return status
 	}
-	if field := owner.ResumeField(); field != nil && in.jobs.of(g.UID).suspended == nil {
-		if err := in.Evictor.SetSuspended(ctx, g.Path, field, false /* suspend */); err != nil {
+	status.isQueued = owner.JobState() == workload.JobQueued
+	if owner.JobState() == workload.JobPreempted {
+		if err := in.Evictor.ResumeJob(ctx, g.Path, owner); err != nil {
 			in.Log.Warn("cannot resume a preempted job yet", "job", g.Path, "err", err)
 		}
 		return status
@@ -118,8 +120,8 @@ func (in *Intake) countPods(ctx context.Context, g *group) (n int) {
 //   - The owner is a Job, which backs off before it replaces a pod.
 //   - The task is queued, and so holds no GPUs, and its owner has a desired pod count or may be resuming from suspension.
 func (in *Intake) isAbandoned(ctx context.Context, g *group, missingSince time.Time, queued bool) bool {
-	if in.jobs.of(g.UID).suspended != nil { // Its pods come when it is resumed.
-		return false
+	if job := in.jobs.of(g.UID).suspended; job != nil { // Its pods come when it is resumed, but no more than a probe has counted.
+		return job.isProbed && queued
 	}
 	o := in.syncOwner(ctx, g)
 	timeout := replacementWait
@@ -234,6 +236,13 @@ func (in *Intake) reconcileMembers(ctx context.Context, g *group, task *podTask)
 		case vacancy.Crashed && g.BacksOff() && (task.Inferred || !anyMemberHasPod) && // No other pod depends on the crashed one.
 			(in.Pods.CountGated() > 0 || time.Since(vacancy.Since) > replacementWait):
 			in.Pods.EndMemberWithoutPod(id, nil) // A Job's backoff grows to minutes, so let other tasks use the GPUs.
+
+		case !vacancy.NeverHadPod && in.syncOwner(ctx, g).isQueued: // Its next pods get a new task.
+			if !anyMemberHasPod {
+				in.Pods.Abandon(task.TaskPods)
+				in.cancelAbandoned(ctx, task)
+				return
+			}
 
 		case !in.isAbandoned(ctx, g, vacancy.Since, false /* queued */): // Keep waiting for a replacement.
 

@@ -117,7 +117,11 @@ func (in *Intake) syncQuotaQueues(ctx context.Context) {
 		in.rooms.queues[namespace] = q
 		slices.SortFunc(waiters, inQueueOrder)
 		for _, w := range waiters {
+			wasBlocked := q.isBlocked
 			obstacle := in.admit(q, w)
+			if q.isBlocked && !wasBlocked && w.task != nil && w.job != nil {
+				in.preemptForRoom(ctx, w)
+			}
 			if w.task == nil {
 				in.retryGang(ctx, w.job, w.pods, obstacle)
 				q.isBlocked = q.isBlocked || obstacle == "" // It is about to take its room.
@@ -133,10 +137,11 @@ func (in *Intake) syncQuotaQueues(ctx context.Context) {
 
 func inQueueOrder(a, b *quotaWaiter) int {
 	rank := func(w *quotaWaiter) (priority, class int, id work.TaskID) {
+		class = int(podinfo.PriorityOf(w.pods[0]))
 		if w.task != nil {
-			id = w.task.Task
+			id, class = w.task.Task, int(w.task.SubPriority)
 		}
-		return map[string]int{"high": -1, "low": 1}[w.pods[0].Annotations[podinfo.AnnotationPriority]], -int(podinfo.PriorityOf(w.pods[0])), id
+		return map[string]int{"high": -1, "low": 1}[w.pods[0].Annotations[podinfo.AnnotationPriority]], -class, id
 	}
 	priorityA, classA, idA := rank(a)
 	priorityB, classB, idB := rank(b)
@@ -192,7 +197,7 @@ func (in *Intake) quotaWaiters(ctx context.Context) map[string][]*quotaWaiter {
 		}
 	}
 	for _, job := range in.suspendedJobs() {
-		if groups := in.groupsOf(job.standIns); len(groups) > 0 && !slices.ContainsFunc(groups, in.hasWholeGang) {
+		if groups := in.groupsOf(job.standIns); len(groups) > 0 && !job.isProbed && !slices.ContainsFunc(groups, in.hasWholeGang) {
 			pods := slices.Clone(job.standIns)
 			for _, g := range groups {
 				pods = append(pods, in.missingPodsOf(g)...)

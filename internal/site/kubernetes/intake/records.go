@@ -12,11 +12,26 @@ import (
 
 // jobRecord is what the intake knows of an owner of pods, beyond the groups of those pods.
 type jobRecord struct {
+	watched *watchedJob // nil for a kind that gpupool does not suspend, and once it has ended
+
+	probe     *probe // set while the pods of a held Job are being found out
+	wasProbed bool
+	gotNoPods bool        // when it was last resumed, for no known reason
+	triedAt   time.Time   // when it was last resumed to see whether it can get pods
 	suspended *waitingJob // set while it waits in the queue, with stand-ins for its pods
 	resumed   *waitingJob // set from then until its pods have come
 
+	refusal        string    // why the pods of a held Job cannot be created
+	retryAt        time.Time // after a call has failed
+	repairedAt     time.Time // see repairOf
+	podlessSince   time.Time // see holdPodlessJobs
 	leftAloneUntil time.Time // it is not suspended before then
 	missedPodsWait bool      // its pods were still coming when their time was up
+
+	clock runClock
+
+	victims       []types.UID // the pods that it has preempted for room in its ResourceQuota
+	victimsSeenAt time.Time   // when one of those last ran
 
 	splitGangs    []string // by replicaGroupKey: gangs with mixed pod sizes that are queued as one task per size
 	uncheckedPath string   // its API path, if it lost a pod while no server ran; see warnOfFalseSuccesses
@@ -98,6 +113,6 @@ func (in *Intake) pruneRecords() {
 	}
 	maps.DeleteFunc(in.jobs, func(uid types.UID, r *jobRecord) bool {
 		r.recentEvents = nil
-		return !hasGroup[uid] && r.suspended == nil && r.resumed == nil && r.uncheckedPath == ""
+		return !hasGroup[uid] && r.watched == nil && r.probe == nil && r.suspended == nil && r.resumed == nil && r.uncheckedPath == ""
 	})
 }

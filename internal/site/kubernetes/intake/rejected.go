@@ -8,6 +8,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/site"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
+	"github.com/gpupool/gpupool/internal/site/kubernetes/workload"
 )
 
 // recordRejection records, in a group and on its pods, why they cannot be queued.
@@ -15,6 +16,14 @@ func (in *Intake) recordRejection(g *group, pods []*corev1.Pod, err error) {
 	g.rejection = err.Error()
 	for _, p := range pods {
 		in.recordOnce(podEvent{pod: p, text: "cannot be queued: " + g.rejection, warning: true})
+	}
+}
+
+// recordHostShortage is recordRejection for pods that fit no node only because of the pods without GPUs there.
+func (in *Intake) recordHostShortage(g *group, pods []*corev1.Pod, text string) {
+	g.rejection = text
+	for _, p := range pods {
+		in.recordEvent(p, "is waiting: "+text)
 	}
 }
 
@@ -33,6 +42,14 @@ func (in *Intake) reportRejected() {
 			Pods:      len(g.unassigned),
 			Reason:    g.rejection,
 		})
+	}
+	for _, r := range in.jobs { // map order is irrelevant: they are sorted
+		if job := r.watched; r.refusal != "" && job != nil && job.JobState() == workload.JobQueued && job.CanBeHeld() {
+			p, count := job.TemplatePod()
+			all = append(all, site.Rejected{
+				Namespace: p.Namespace, Name: "Job/" + job.Metadata.Name, Pool: p.Annotations[podinfo.AnnotationPool], Pods: count, Reason: r.refusal,
+			})
+		}
 	}
 	slices.SortFunc(all, func(a, b site.Rejected) int {
 		return cmp.Or(cmp.Compare(a.Namespace, b.Namespace), cmp.Compare(a.Name, b.Name), cmp.Compare(a.Reason, b.Reason))

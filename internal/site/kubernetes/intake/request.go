@@ -21,9 +21,8 @@ import (
 // kube-scheduler chooses its node and its devices. Only such a request sets QuotaOnlyMilli, in thousandths of a GPU.
 
 // taskSpecFor builds the task spec for a gang of size members. pods are those that exist so far.
-func (in *Intake) taskSpecFor(name string, w workload.Workload, size int, pods ...*corev1.Pod) (s work.Spec, err error) {
-	// The pod with the highest priority represents the gang.
-	p := slices.MaxFunc(pods, func(a, b *corev1.Pod) int { return cmp.Compare(podinfo.PriorityOf(a), podinfo.PriorityOf(b)) })
+func (in *Intake) taskSpecFor(ctx context.Context, name string, w workload.Workload, size int, pods ...*corev1.Pod) (s work.Spec, err error) {
+	p := mostUrgent(pods)
 	annotation := func(key string) (value string) { // The first value on any of the gang's pods or templates.
 		for _, x := range pods {
 			value = cmp.Or(value, x.Annotations[key])
@@ -58,8 +57,14 @@ func (in *Intake) taskSpecFor(name string, w workload.Workload, size int, pods .
 		s.OnIdle = ""
 	}
 
-	s.SubPriority = podinfo.PriorityOf(p) // It orders the tasks that have the same s.Priority.
-	s.Preempts = in.Nodes.RecordPriorityAndChoosePreemption(p)
+	var isKueues bool
+	s.SubPriority, isKueues = in.subPriorityOf(ctx, w, p) // It orders the tasks that have the same s.Priority.
+	if s.Preempts = in.Nodes.RecordPriorityAndChoosePreemption(p); isKueues && s.Preempts == work.PreemptLower {
+		s.Preempts = "" // As in Kueue, the queue's policy decides.
+	}
+	if !w.RecreatesPods() { // The limit of a job is counted over all its tasks; see clock.go.
+		s.MaxRuntime, _ = workload.RunLimit(p.Labels) // warnOfPodsKueueKeys has reported the error.
+	}
 	s.NoPreempt = !w.RecreatesPods() || annotation(podinfo.AnnotationPreemptible) == "false"
 	switch value := annotation(podinfo.AnnotationRequeue); value {
 	case "":
@@ -71,6 +76,11 @@ func (in *Intake) taskSpecFor(name string, w workload.Workload, size int, pods .
 	s.Grace = podinfo.GracePeriod(p) // The queue caps it at allocation.max_grace.
 	s.Priority, err = work.ParsePriority(annotation(podinfo.AnnotationPriority))
 	return s, err
+}
+
+// mostUrgent returns the pod that represents a gang.
+func mostUrgent(pods []*corev1.Pod) *corev1.Pod {
+	return slices.MaxFunc(pods, func(a, b *corev1.Pod) int { return cmp.Compare(podinfo.PriorityOf(a), podinfo.PriorityOf(b)) })
 }
 
 // gangRequest returns the resource request of a gang. All members of a task share one request, so it is sized for the

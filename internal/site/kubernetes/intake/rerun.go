@@ -67,7 +67,7 @@ func (in *Intake) ensureRerun(ctx context.Context, p *corev1.Pod) error {
 // delayReplacements makes a pod's Job wait until a deleted pod has ended. It does nothing under the gate.yaml of an
 // earlier release, where the Job would then take exit code 0 for a success.
 func (in *Intake) delayReplacements(ctx context.Context, p *corev1.Pod) error {
-	configuration, err := in.API.GetJSON(ctx, webhook.ConfigurationPath)
+	configuration, err := in.API.GetJSON(ctx, kubeapi.PodWebhooks)
 	if err != nil || !bytes.Contains(configuration, []byte(webhook.RerunWebhook)) {
 		return kubeapi.IgnoreStatus(err, http.StatusNotFound)
 	}

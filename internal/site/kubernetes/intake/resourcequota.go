@@ -30,6 +30,13 @@ const (
 	quotaLag = 10 * time.Second
 )
 
+// syncRooms reads the quotas and shares their room out, unless that has just been done.
+func (in *Intake) syncRooms(ctx context.Context) {
+	if in.refreshRooms(ctx) {
+		in.syncQuotaQueues(ctx)
+	}
+}
+
 // refreshRooms reports whether it has read the quotas again.
 func (in *Intake) refreshRooms(ctx context.Context) bool {
 	began := time.Now()

@@ -77,16 +77,16 @@ func (in *Intake) giveBackGPUs(ctx context.Context, job *waitingJob, task *podTa
 	in.warn(job.Ref, "has given back its GPUs, and is queued again: "+why)
 }
 
-// resume lets a suspended job create its pods. It is no error if someone else has taken the job over.
+// resume lets a suspended job create its pods. It is no error if the job has left the queue.
 func (in *Intake) resume(ctx context.Context, job *waitingJob) error {
 	owner, err := in.Owners.Read(ctx, job.Workload)
-	if err != nil || in.letGoUnlessOurs(ctx, job, owner) {
+	if err != nil || in.letGoUnlessQueued(job, owner) {
 		return err
 	}
-	if err := in.Evictor.SetSuspended(ctx, job.Path, owner.ResumeField(), false /* suspend */); err != nil {
+	if err := in.Evictor.ResumeJob(ctx, job.Path, owner); err != nil {
 		return err
 	}
-	job.podsDueBy = time.Now().Add(podsWait)
+	job.resumedAt, job.podsDueBy = time.Now(), time.Now().Add(podsWait)
 	if !job.placedAt.IsZero() {
 		job.podsDueBy = job.placedAt.Add(podsWait)
 	}
@@ -102,23 +102,13 @@ func (in *Intake) resume(ctx context.Context, job *waitingJob) error {
 	return nil
 }
 
-// letGoUnlessOurs forgets a job that has been deleted, resumed, or told to stay suspended, and reports whether it has.
-func (in *Intake) letGoUnlessOurs(ctx context.Context, job *waitingJob, owner *workload.Object) bool {
-	if owner.IsSuspended() && owner.ResumeField() != nil {
-		return false
+// letGoUnlessQueued forgets a job that has been deleted, paused or resumed, and reports whether it has.
+func (in *Intake) letGoUnlessQueued(job *waitingJob, owner *workload.Object) bool {
+	isQueued := owner.JobState() == workload.JobQueued && !owner.HasEnded() && !owner.IsPaused()
+	if !isQueued {
+		in.dropStandIns(job)
 	}
-	if owner.State() == workload.Active {
-		in.leaveActive(job, "someone else has resumed it; if that was a GitOps tool, let it ignore the suspend field")
-	}
-	in.unmark(ctx, job.Path, owner)
-	in.dropStandIns(job)
-	return true
-}
-
-func (in *Intake) unmark(ctx context.Context, path string, owner *workload.Object) {
-	if !owner.IsDeleted() {
-		in.Evictor.PatchOwner(ctx, path, owner.UnmarkedPatch(owner.IsSuspended())) //nolint:errcheck // syncListedJobs finds it again.
-	}
+	return !isQueued
 }
 
 // dropStandIns has the job's groups reconciled, as if real pods had been deleted.
@@ -152,15 +142,16 @@ func (in *Intake) resumeOwnerOf(ctx context.Context, standIn *corev1.Pod) {
 
 // belongsToSuspendedJob reports whether a gated pod must not be queued. It may have been created just before the suspension.
 func (in *Intake) belongsToSuspendedJob(ctx context.Context, p *corev1.Pod, w workload.Workload) bool {
-	job := in.jobs.of(w.UID).suspended
-	if job == nil || standin.Is(p) || p.Spec.NodeName != "" {
+	record := in.jobs.of(w.UID)
+	job, mayBeQueued := record.suspended, record.resumed == nil && w.Top != nil && w.Top.JobState() == workload.JobQueued
+	if job == nil && !mayBeQueued || standin.Is(p) || p.Spec.NodeName != "" {
 		return false
 	}
-	owner, err := in.Owners.Read(ctx, job.Workload)
-	if err != nil {
-		return true // The next resync tries again.
+	owner, err := in.Owners.Read(ctx, w)
+	if err != nil || job == nil {
+		return err != nil || owner.JobState() == workload.JobQueued // The next resync looks again.
 	}
-	if in.letGoUnlessOurs(ctx, job, owner) {
+	if in.letGoUnlessQueued(job, owner) {
 		return false
 	}
 	job.hidden = append(job.hidden, p)
@@ -173,11 +164,28 @@ func awaitsRestOfGang(g *group, task *podTask) bool {
 	return task.expectsPods && len(g.unassigned) < task.Members && !podinfo.IsStaggered(task.Name)
 }
 
+// giveBackIfOutgrown requeues a placed task whose pods are larger than their stand-ins, and reports whether it has. Without
+// a dry run, a Job's stand-ins lack what admission adds, such as a sidecar. Each start on that placement would fail.
+func (in *Intake) giveBackIfOutgrown(ctx context.Context, g *group, task *podTask) bool {
+	job := in.jobs.of(g.UID).resumed
+	if job == nil || !task.expectsPods || task.Request.QuotaOnlyMilli > 0 || !in.awaitsFirstPod(task) {
+		return false
+	}
+	cpuMilli, memMiB := podinfo.MaxRequests(g.unassigned)
+	if cpuMilli <= task.Request.CPUMilli && memMiB <= task.Request.MemMiB {
+		return false
+	}
+	in.giveBackGPUs(ctx, job, task, "admission has given its pods more CPUs or memory than it was queued with")
+	return true
+}
+
 // endResumptions stops waiting for the pods of resumed jobs, once all have come or their time is up.
 func (in *Intake) endResumptions(ctx context.Context) {
 	for _, job := range in.resumedJobs() {
 		hasAllPods := job.arrived >= len(job.standIns)
-		if !hasAllPods && time.Now().Before(job.podsDueBy) {
+		// If its pods are refused, its deadline must not pass before it is suspended again.
+		risksDeadline := job.arrived == 0 && job.DeadlineSeconds > 0 && time.Since(job.resumedAt).Seconds() > max(float64(job.DeadlineSeconds)/2, 2)
+		if !hasAllPods && !risksDeadline && time.Now().Before(job.podsDueBy) {
 			continue
 		}
 		in.jobs.edit(job.UID).resumed = nil
@@ -187,12 +195,16 @@ func (in *Intake) endResumptions(ctx context.Context) {
 }
 
 func (in *Intake) endResumption(ctx context.Context, job *waitingJob, hasAllPods bool) {
+	waited := podsWait
+	if time.Now().Before(job.podsDueBy) {
+		waited = time.Since(job.resumedAt).Round(time.Second)
+	}
 	var tasks []work.TaskID
 	for _, g := range job.groups {
 		for _, task := range g.tasks {
 			tasks = append(tasks, task.Task)
 			if task.expectsPods && !hasAllPods && in.awaitsFirstPod(task) {
-				in.giveBackGPUs(ctx, job, task, "its job was resumed, but not all its pods came within "+work.FormatDuration(podsWait))
+				in.giveBackGPUs(ctx, job, task, "its job was resumed, but not all its pods came within "+work.FormatDuration(waited))
 				in.jobs.edit(job.UID).missedPodsWait = job.arrived > 0 && time.Since(g.lastArrival) < resumeWait && !in.hasStartedPod(ctx, job.Workload)
 			}
 			task.expectsPods = false
@@ -202,7 +214,13 @@ func (in *Intake) endResumption(ctx context.Context, job *waitingJob, hasAllPods
 	if job.arrived > 0 || !in.Pods.IsManaged(job.Ref.Namespace) || in.hasStartedPod(ctx, job.Workload) {
 		return
 	}
-	if owner, err := in.Owners.Read(ctx, job.Workload); err == nil && owner.Metadata.Generation == job.stored.Generation+1 {
+	switch owner, err := in.Owners.Read(ctx, job.Workload); {
+	case err != nil, owner.Metadata.Generation != job.stored.Generation+1, owner.HasActivePods():
+	case job.isProbed: // The next probe may say why its pods are refused.
+		r := in.jobs.edit(job.UID)
+		r.gotNoPods, r.triedAt = in.shortageNow(ctx, job.Ref.Namespace, job.standIns[:1]) == "", time.Now()
+		in.hold(ctx, job.Path, owner)
+	default:
 		in.suspend(ctx, &waitingJob{Workload: job.Workload, stored: job.stored}, owner, tasks)
 	}
 }

@@ -18,6 +18,7 @@ import (
 // resync compares all pods with all tasks, because a change of either may have been missed.
 func (in *Intake) resync(ctx context.Context) {
 	clear(in.claimCache)
+	clear(in.priorityCache)
 	in.resyncCount++
 	if in.ungateIfUninstalled(ctx) {
 		return
@@ -25,7 +26,6 @@ func (in *Intake) resync(ctx context.Context) {
 
 	in.Binder.ReleaseStaleClaims(ctx, in.Pods.IsGated)
 	in.syncNamespaces(ctx)
-	in.syncListedJobs(ctx)
 	in.syncReruns(ctx)
 	in.warnOfFalseSuccesses(ctx)
 	in.syncDisruptionBudgets(ctx)
@@ -47,6 +47,7 @@ func (in *Intake) resync(ctx context.Context) {
 		}
 	}
 
+	in.regroupIncompletePodGroups()
 	in.submitUndersizedGangs(ctx)
 	for _, p := range in.Pods.AllGated() {
 		if in.pods.of(p.UID).group == "" { // its owner could not be read, or it could not be ungated
@@ -66,6 +67,7 @@ func (in *Intake) advise(ctx context.Context) {
 	in.publishNamesakes(ctx)
 	in.warnRunningOfShorterGrace(ctx)
 	in.warnOfLateAnnotations()
+	in.warnOfJobsKueueKeys()
 }
 
 // detectMissedDeletions fetches the pods that the watch has not delivered since they were created or ungated. If such a
@@ -124,6 +126,7 @@ func (in *Intake) reconcileGroups(ctx context.Context, groups []string) {
 			case latest.Queued && in.holdForLabels(ctx, g, k):
 			case latest.Queued:
 				in.refreshRequest(ctx, g.Gang, k)
+				in.refreshPriority(ctx, g, k)
 				in.reconcileQueuedTask(ctx, g, k)
 			default:
 				in.reconcileMembers(ctx, g, k)

@@ -138,7 +138,7 @@ func (in *Intake) nextTask(ctx context.Context, name string, g *group) (*podTask
 	}
 	pods := g.unassigned[:min(size, len(g.unassigned))]
 	inputs := in.Nodes.RequestInputsOf(pods)
-	s, err := in.taskSpecFor(name, g.Workload, size, pods...)
+	s, err := in.taskSpecFor(ctx, name, g.Workload, size, pods...)
 	if err != nil {
 		in.recordRejection(g, pods, err)
 		return nil, s
@@ -155,6 +155,8 @@ func (in *Intake) nextTask(ctx context.Context, name string, g *group) (*podTask
 			Request:  s.Request,
 			Queued:   true,
 			Inferred: s.InferredGang,
+
+			SubPriority: s.SubPriority,
 		}, pods),
 		requestInputs: inputs,
 		submitted:     time.Now(),
@@ -200,7 +202,11 @@ func (in *Intake) recordSubmission(task *podTask, err error) {
 		g.unassigned = append(g.unassigned, pods...)
 		g.rejectedAt = time.Now()
 		in.retryPause += time.Duration(len(pods)) * retryPausePerPod
-		in.recordRejection(g, pods, err)
+		if text := in.describeHostShortage(pods); g.exceedsCluster && text != "" {
+			in.recordHostShortage(g, pods, text)
+		} else {
+			in.recordRejection(g, pods, err)
+		}
 	}
 }
 
@@ -224,8 +230,12 @@ func (in *Intake) fillVacancies(ctx context.Context, g *group) {
 			break
 		}
 		if len(g.unassigned) > 0 || task.Inferred {
+			isOutgrown := in.giveBackIfOutgrown(ctx, g, task)
 			g.unassigned = in.Pods.FillVacancies(ctx, task.TaskPods, g.unassigned)
 			task.expectsPods = false
+			if isOutgrown {
+				in.refreshRequest(ctx, g.Gang, task)
+			}
 		}
 		if task.incompleteSince.IsZero() { // It was not marked as lacking pods.
 			continue

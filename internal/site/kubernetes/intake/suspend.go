@@ -29,9 +29,12 @@ type waitingJob struct {
 	stored   *standin.Set
 	standIns []*corev1.Pod
 	hidden   []*corev1.Pod // its real pods, which its controller is to delete
+	isProbed bool          // its stand-ins come from its template, so none is missing
 
-	suspendedAt time.Time // zero if an earlier server has suspended it
+	announceAt  time.Time // when it is told that it is suspended, unless it is placed by then; zero afterwards
+	suspendedAt time.Time // zero unless this server has taken its pods away
 	placedAt    time.Time // zero unless one of its tasks has GPUs, and waits for the job to be resumed
+	resumedAt   time.Time
 	podsDueBy   time.Time // once it is resumed
 	groups      []*group  // those that its stand-ins were in then
 	arrived     int       // its pods since then
@@ -42,7 +45,7 @@ const (
 	suspendAfter = time.Second
 	// writeBudget bounds a round of suspensions or resumptions, during which no new pod is queued.
 	writeBudget = 500 * time.Millisecond
-	// forGood is how long the intake leaves a job alone whose suspension someone has refused or undone.
+	// forGood is how long the intake leaves a job alone that cannot be suspended.
 	forGood = 100 * 365 * 24 * time.Hour
 )
 
@@ -51,16 +54,23 @@ func (in *Intake) syncSuspensions(ctx context.Context) {
 	for _, job := range in.suspendedJobs() {
 		if !job.placedAt.IsZero() {
 			in.resumePlaced(ctx, job)
+		} else if !job.announceAt.IsZero() && time.Now().After(job.announceAt) {
+			in.announceSuspension(job)
 		}
 	}
 	in.endResumptions(ctx)
+	in.holdPodlessJobs(ctx)
 	if in.Pods.CountGated() == 0 {
 		return
 	}
-	if in.refreshRooms(ctx) {
-		in.syncQuotaQueues(ctx)
-	}
+	in.syncRooms(ctx)
 	in.suspendHarmedJobs(ctx)
+}
+
+func (in *Intake) announceSuspension(job *waitingJob) {
+	job.announceAt = time.Time{}
+	in.offer(podEvent{owner: job.Ref, text: fmt.Sprintf("is suspended while it is queued, so that %s: gpupool resumes it when it gets its GPUs",
+		cmp.Or(in.harmOf(&job.Workload), "it has no pods"))})
 }
 
 // harmOf says what waiting with gated pods would cost a job, or returns "".
@@ -185,7 +195,7 @@ func (in *Intake) hasStartedPod(ctx context.Context, w workload.Workload) bool {
 
 // suspend replaces a job's pods by stand-ins. owner has just been read.
 func (in *Intake) suspend(ctx context.Context, job *waitingJob, owner *workload.Object, tasks []work.TaskID) {
-	if owner.State() != workload.Active || owner.ResumeField() != nil || owner.SuspendField() == nil {
+	if owner.State() != workload.Active || owner.JobState() != workload.JobAdmitted || owner.SuspendField() == nil {
 		return
 	}
 	job.stored.Generation = owner.Metadata.Generation + 1
@@ -198,13 +208,15 @@ func (in *Intake) suspend(ctx context.Context, job *waitingJob, owner *workload.
 		return
 	}
 	in.ungroup(job.hidden)
-	switch err := in.Evictor.PatchOwner(ctx, job.Path, owner.QueuePatch(text)); {
+	change := workload.Change{
+		State: workload.JobQueued, Annotations: map[string]any{workload.AnnotationQueuedPods: text}, IfVersion: owner.Metadata.ResourceVersion,
+	}
+	switch err := in.Evictor.Change(ctx, job.Path, owner.SuspendField(), change); {
 	case err == nil:
 		in.jobs.edit(job.UID).leftAloneUntil = time.Time{}
 		job.suspendedAt = time.Now()
 		in.admitStandIns(ctx, job)
-		in.offer(podEvent{owner: job.Ref, text: fmt.Sprintf("is suspended while it is queued, so that %s: gpupool resumes it when it gets its GPUs",
-			cmp.Or(in.harmOf(&job.Workload), "it has no pods"))})
+		in.announceSuspension(job)
 		return
 	case kubeapi.HasStatus(err, http.StatusConflict): // Its controller has just written its status.
 		in.jobs.edit(job.UID).leftAloneUntil = time.Time{}
@@ -243,13 +255,19 @@ func (in *Intake) groupsOf(pods []*corev1.Pod) (groups []*group) {
 	return groups
 }
 
-func (in *Intake) admitStandIns(ctx context.Context, job *waitingJob) {
-	in.jobs.edit(job.UID).suspended = job
-	job.standIns = job.stored.Pods(job.Ref.Namespace, job.UID)
-	for _, p := range job.standIns {
-		in.UpdatePod(p, false /* gone */)
+func (in *Intake) admitStandIns(ctx context.Context, jobs ...*waitingJob) {
+	var all []*corev1.Pod
+	for _, job := range jobs {
+		r := in.jobs.edit(job.UID)
+		r.suspended, r.resumed = job, nil
+		job.standIns = job.stored.Pods(job.Ref.Namespace, job.UID)
+		in.ungroup(job.standIns) // Earlier ones may have had the same names.
+		for _, p := range job.standIns {
+			in.UpdatePod(p, false /* gone */)
+		}
+		all = append(all, job.standIns...)
 	}
-	in.admitArrivals(ctx, slices.Clone(job.standIns))
+	in.admitArrivals(ctx, all)
 }
 
 // leaveActive lets a job wait with gated pods.

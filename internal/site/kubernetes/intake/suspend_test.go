@@ -3,12 +3,15 @@ package intake
 import (
 	"encoding/json"
 	"fmt"
+	"maps"
 	"net/http"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	batchv1 "k8s.io/api/batch/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/gpupool/gpupool/internal/site/kubernetes/kubetest"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/workload"
@@ -38,12 +41,24 @@ func (f *fixture) applyPatch(generation int64) string {
 	var job batchv1.Job
 	kubetest.Must(f.t, json.Unmarshal([]byte(kubetest.Owner("batch/v1", "Job", f.owner.fields)), &job))
 	kubetest.Must(f.t, json.Unmarshal([]byte(f.api.Body(patchOfJob)), &job))
-	job.Namespace, job.Generation = "team", generation
+	job.Namespace, job.Generation, job.Status.StartTime = "team", generation, new(metav1.Now())
+	maps.DeleteFunc(job.Annotations, func(_, value string) bool { return value == "" }) // The patch has null there.
 	text, err := json.Marshal(job)
 	kubetest.Must(f.t, err)
 	f.api.Reply("GET jobs/owner", string(text))
-	f.api.Reply("GET jobs", `{"items": [`+string(text)+`]}`)
 	return string(text)
+}
+
+// watch changes the Job, and reports that as the watch would.
+func (f *fixture) watch(text string) {
+	f.api.Reply("GET jobs/owner", text)
+	job, err := workload.Decode([]byte(text))
+	kubetest.Must(f.t, err)
+	f.feed.report(&watchedJob{Object: job, uid: "owner", path: "/apis/batch/v1/namespaces/team/jobs/owner"})
+	f.handleJobChanges(f.t.Context())
+	synctest.Wait() // for a probe
+	f.handleJobChanges(f.t.Context())
+	f.observe()
 }
 
 // suspendWith queues some pods of a Job, which is suspended and deletes them.
@@ -211,8 +226,7 @@ func TestSuspendedJob(t *testing.T) {
 	})
 	scenario(t, "is resumed when its spec changes", jobWith(deadline), func(f *fixture) {
 		f.suspendWith("old")
-		f.applyPatch(2)
-		f.syncListedJobs(f.t.Context())
+		f.watch(f.applyPatch(2))
 		f.expectWrites(resumptionOf)
 	})
 	scenario(t, "is resumed when the gate is removed", jobWith(deadline), func(f *fixture) {
@@ -223,9 +237,8 @@ func TestSuspendedJob(t *testing.T) {
 	})
 	scenario(t, "is resumed if its annotation is damaged", jobWith(deadline), func(f *fixture) {
 		f.suspendWith("old")
-		f.api.Reply("GET jobs/owner", strings.Replace(f.applyPatch(1), `count\":1`, `count\":-1`, 1))
 		clear(f.jobs) // as in a new server
-		f.syncListedJobs(f.t.Context())
+		f.watch(strings.Replace(f.applyPatch(1), `count\":1`, `count\":-1`, 1))
 		f.expectWrites(resumptionOf)
 		f.expectEvent("cannot read its annotation")
 	})
@@ -251,11 +264,10 @@ func TestJobForKueue(t *testing.T) {
 		"an operator's":       {`"namespace": "team", "generation": 1, "ownerReferences": [{"kind": "JobSet", "controller": true}]`, ""},
 		"a CronJob's":         {`"namespace": "team", "generation": 1, "ownerReferences": [{"kind": "CronJob", "controller": true}]`, patchOfJob},
 	} {
-		o := jobWith(`"suspend": true`).with(`"metadata": {` + c.metadata + `}`)
+		o := jobWith(`"suspend": true`).with(`"metadata": {"labels": {"` + workload.LabelKueueQueue + `": "main"}, ` + c.metadata + `}`)
 		scenario(t, name, o, func(f *fixture) {
 			f.Pods.SetManaged(map[string]bool{"team": true})
-			f.api.Reply("GET jobs", `{"items": [{"spec": "unreadable"}, `+kubetest.Owner(o.version, o.kind, o.fields)+`]}`)
-			f.syncListedJobs(f.t.Context())
+			f.watch(kubetest.Owner(o.version, o.kind, o.fields))
 			f.expectWrites(c.writes)
 		})
 	}

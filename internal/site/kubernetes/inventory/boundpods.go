@@ -75,7 +75,15 @@ func (inv *Inventory) freeGPUs(n *node, resource corev1.ResourceName) int {
 
 // FitsNow reports whether the nodes have enough free for some pods that are like the first.
 func (inv *Inventory) FitsNow(pods []*corev1.Pod) bool {
-	return inv.countFitting(pods[0], false /* afterJobs */) >= len(pods)
+	return inv.FitsWithout(pods, nil)
+}
+
+// FitsWithout is FitsNow once some other pods have ended.
+func (inv *Inventory) FitsWithout(pods, others []*corev1.Pod) bool {
+	ends := func(p *corev1.Pod) bool {
+		return slices.ContainsFunc(others, func(x *corev1.Pod) bool { return x.UID == p.UID })
+	}
+	return inv.countFitting(pods[0], ends) >= len(pods)
 }
 
 // FitsPartially reports whether only a part of a gang of identical pods would fit, even after all GPU pods that
@@ -83,12 +91,12 @@ func (inv *Inventory) FitsNow(pods []*corev1.Pod) bool {
 func (inv *Inventory) FitsPartially(p *corev1.Pod, pods int) bool {
 	// The fit is partial if some pods fit, but not all. If none fits, one may still start by preempting pods without
 	// GPUs.
-	podsThatFit := inv.countFitting(p, true /* afterJobs */)
+	podsThatFit := inv.countFitting(p, func(x *corev1.Pod) bool { return !podinfo.RunsIndefinitely(x) })
 	return podsThatFit < pods && (podsThatFit > 0 || inv.NodeForPreemption(p) != "")
 }
 
-// countFitting counts the copies of a pod that fit now, or once all GPU pods that run to completion have ended.
-func (inv *Inventory) countFitting(p *corev1.Pod, afterJobs bool) (pods int) {
+// countFitting counts the copies of a pod that fit once some of the GPU pods have ended.
+func (inv *Inventory) countFitting(p *corev1.Pod, ends func(*corev1.Pod) bool) (pods int) {
 	// Only returns zero values unless the pod requests exactly one kind of GPU resource.
 	resource, gpusPerPod := podinfo.GPUsOf(p).Only()
 	needs := podinfo.HostRequestsOf(p)
@@ -96,7 +104,7 @@ func (inv *Inventory) countFitting(p *corev1.Pod, afterJobs bool) (pods int) {
 		gpus := inv.freeGPUs(n, resource)
 		free, _ := inv.freeCPUAndMemory(n)
 		for _, r := range inv.boundPods[n.Name] { // map order is irrelevant: sums
-			if afterJobs && r.gpus != nil && !podinfo.RunsIndefinitely(r.pod) {
+			if r.gpus != nil && ends(r.pod) {
 				gpus += r.gpus[resource]
 				free.CPUMilli += r.CPUMilli
 				free.MemoryBytes += r.MemoryBytes

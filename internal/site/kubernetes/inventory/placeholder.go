@@ -49,3 +49,6 @@ func (inv *Inventory) PlaceholderFor(p *corev1.Pod, installation string) *corev1
 		},
 	}
 }
+
+// Namespace is where placeholders are created.
+func (inv *Inventory) Namespace() string { return inv.namespace }

@@ -21,8 +21,6 @@ import (
 	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/client-go/rest"
 	"k8s.io/client-go/tools/clientcmd"
-
-	"github.com/gpupool/gpupool/internal/site/kubernetes/webhook"
 )
 
 // Client is a REST client for the core, resource and storage API groups. client-go's clientset
@@ -171,6 +169,13 @@ func IgnoreStatus(err error, codes ...int32) error {
 // AdmissionAPI is the path of webhooks and admission policies.
 const AdmissionAPI = "/apis/admissionregistration.k8s.io/v1"
 
+// The API paths of the webhook configurations in gate.yaml.
+const (
+	PodWebhooks  = AdmissionAPI + "/mutatingwebhookconfigurations/zz-gpupool"
+	JobWebhooks  = AdmissionAPI + "/mutatingwebhookconfigurations/gpupool-jobs"
+	ProbeWebhook = AdmissionAPI + "/validatingwebhookconfigurations/gpupool-probe"
+)
+
 // PolicyBinding is the API path of the admission policy binding that gates pods instead of the webhook, in clusters
 // that support it.
 const PolicyBinding = AdmissionAPI + "/mutatingadmissionpolicybindings/gpupool"
@@ -178,7 +183,7 @@ const PolicyBinding = AdmissionAPI + "/mutatingadmissionpolicybindings/gpupool"
 // GateRemoved reports whether new pods no longer get gpupool's scheduling gate, because neither the webhook nor the
 // admission policy is installed. On any error other than "not found" it returns false, so that pods stay gated.
 func (c *Client) GateRemoved(ctx context.Context) bool {
-	for _, path := range []string{webhook.ConfigurationPath, PolicyBinding} {
+	for _, path := range []string{PodWebhooks, PolicyBinding} {
 		_, err := c.GetJSON(ctx, path)
 		if !apierrors.IsNotFound(err) {
 			return false

@@ -11,7 +11,6 @@ import (
 	"k8s.io/apimachinery/pkg/types"
 
 	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
-	"github.com/gpupool/gpupool/internal/site/kubernetes/webhook"
 )
 
 // The pods that gpupool creates in its namespace must go on helm uninstall, which does not delete that namespace. So they
@@ -41,7 +40,7 @@ func (c *Client) ReadInstallation(ctx context.Context) (Installation, error) {
 	}
 	owners := Installation{{APIVersion: "v1", Kind: kindAccount, Name: account.Name, UID: account.UID}}
 	var gate metav1.PartialObjectMetadata
-	if text, err := c.GetJSON(ctx, webhook.ConfigurationPath); err == nil && json.Unmarshal(text, &gate) == nil && gate.UID != "" {
+	if text, err := c.GetJSON(ctx, PodWebhooks); err == nil && json.Unmarshal(text, &gate) == nil && gate.UID != "" {
 		owners = append(owners, metav1.OwnerReference{APIVersion: gate.APIVersion, Kind: kindGate, Name: gate.Name, UID: gate.UID})
 	}
 	return owners, nil

@@ -10,6 +10,8 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	apiresource "k8s.io/apimachinery/pkg/api/resource"
 	"k8s.io/component-helpers/resource"
+
+	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
 )
 
 // Room is what the ResourceQuotas of one namespace have left for pods. It is empty if none of them counts pods.
@@ -37,7 +39,7 @@ func (c *Client) ListRooms(ctx context.Context, namespace string) (byNamespace m
 		q := &list.Items[i]
 		left := corev1.ResourceList{}
 		for name, hard := range q.Spec.Hard { // map order is irrelevant: the result is a map
-			if countsPods(name) {
+			if podinfo.QuotaCountsPods(name) {
 				hard.Sub(q.Status.Used[name])
 				left[name] = hard
 			}
@@ -49,14 +51,7 @@ func (c *Client) ListRooms(ctx context.Context, namespace string) (byNamespace m
 	return byNamespace, err
 }
 
-// The names below are those of podComputeUsageHelper in Kubernetes' pkg/quota/v1/evaluator/core/pods.go.
-
-func countsPods(name corev1.ResourceName) bool {
-	hasPrefix := func(prefix string) bool { return strings.HasPrefix(string(name), prefix) }
-	return slices.Contains([]corev1.ResourceName{"pods", "count/pods", "cpu", "memory", "ephemeral-storage"}, name) ||
-		name != corev1.ResourceRequestsStorage && slices.ContainsFunc([]string{"requests.", "limits.", "hugepages-"}, hasPrefix)
-}
-
+// usageOf follows podComputeUsageHelper in Kubernetes' pkg/quota/v1/evaluator/core/pods.go.
 func usageOf(p *corev1.Pod) corev1.ResourceList {
 	one := *apiresource.NewQuantity(1, apiresource.DecimalSI)
 	usage := corev1.ResourceList{"pods": one, "count/pods": one}
@@ -111,6 +106,37 @@ func (r Room) After(pods []*corev1.Pod) (rest Room, shortage string) {
 		}
 	})
 	return rest, shortage
+}
+
+// Unspecified says which CPU or memory a quota requires of each container and a pod lacks, or returns "" (Constraints in that file).
+func (r Room) Unspecified(p *corev1.Pod) string {
+	for _, q := range r {
+		for _, name := range slices.Sorted(maps.Keys(q.left)) {
+			plain, isLimit := strings.CutPrefix(strings.TrimPrefix(string(name), "requests."), "limits.")
+			lacks := func(c corev1.Container) bool {
+				_, has := map[bool]corev1.ResourceList{true: c.Resources.Limits, false: c.Resources.Requests}[isLimit][corev1.ResourceName(plain)]
+				return !has
+			}
+			isRequired := (plain == "cpu" || plain == "memory") && p.Spec.Resources == nil && q.covers(p)
+			if isRequired && slices.ContainsFunc(slices.Concat(p.Spec.Containers, p.Spec.InitContainers), lacks) {
+				return "the ResourceQuota " + q.name + " requires each container to specify " + string(name)
+			}
+		}
+	}
+	return ""
+}
+
+// CouldHold returns how many copies of a pod the quotas would allow if they were unused, up to some number.
+func (r Room) CouldHold(p *corev1.Pod, count int) int {
+	usage := usageOf(p)
+	for _, q := range r {
+		for name := range q.left { // map order is irrelevant: a minimum
+			if hard, needed := q.spec.Hard[name], usage[name]; needed.Sign() > 0 && q.covers(p) {
+				count = int(min(float64(count), hard.AsApproximateFloat64()/needed.AsApproximateFloat64()+1e-6))
+			}
+		}
+	}
+	return count
 }
 
 // Without returns the room that there will be once some pods, which the quotas count now, are gone.

@@ -112,6 +112,7 @@ func (t *Table) notify() {
 type Changes struct {
 	Arrived     []*corev1.Pod   // newly gated
 	ToReconcile []*corev1.Pod   // deleted, failed, or passed to RequestReconcile
+	Interrupted []string        // the groups of pods that have ended through no fault of their own
 	Misplaced   bool            // a pod was bound to another node than its member's
 	Next        <-chan struct{} // closed at the next change
 }

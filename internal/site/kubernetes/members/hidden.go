@@ -72,10 +72,22 @@ func (t *Table) Unhide(pods []*corev1.Pod) {
 
 // AwaitsFirstPod reports whether a member of a task is being started, and has no pod yet.
 func (t *Table) AwaitsFirstPod(task *TaskPods) bool {
+	return t.anyMember(task, func(m *member) bool { return m.isLive() && m.pod == nil })
+}
+
+// HasPod reports whether a member of a task has a pod that has not ended.
+func (t *Table) HasPod(task *TaskPods) bool { return t.anyMember(task, (*member).hasPod) }
+
+// HasStartedMember reports whether a member of a task has a pod, or waits for the replacement of one.
+func (t *Table) HasStartedMember(task *TaskPods) bool {
+	return t.anyMember(task, func(m *member) bool { return m.isLive() && (m.pod != nil || !m.podMissingSince.IsZero()) })
+}
+
+func (t *Table) anyMember(task *TaskPods, is func(*member) bool) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for i := range task.pods {
-		if m := t.members[task.memberID(i)]; m.isLive() && m.pod == nil {
+		if is(t.members[task.memberID(i)]) {
 			return true
 		}
 	}

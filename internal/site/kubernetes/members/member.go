@@ -167,6 +167,10 @@ func (m *member) completedWork(exit *runner.Exit) bool {
 	return !runsAgain && !wasStopped
 }
 
+func (m *member) isInPodGroup() bool {
+	return m != nil && m.pod != nil && m.pod.Labels[podinfo.LabelKueueGroup] != ""
+}
+
 // isLive reports whether the member exists and has not ended.
 func (m *member) isLive() bool { return m != nil && m.exit == nil }
 

@@ -169,7 +169,9 @@ func (t *Table) updateMember(id runner.ID, p *corev1.Pod, gone bool) {
 		}
 	}
 
-	if m.exit != nil {
+	if m.exit != nil && adopted && m.isInPodGroup() {
+		t.end(id, m, m.exit)
+	} else if m.exit != nil {
 		t.memberEnded(id, m)
 	}
 	if m.exit == nil && p.Spec.NodeName != "" {
@@ -200,6 +202,10 @@ func (t *Table) updateAdoptedMember(id runner.ID, m *member, exit *runner.Exit, 
 		m.unschedulableSince = time.Time{}
 	} else if m.unschedulableSince.IsZero() {
 		m.unschedulableSince = time.Now()
+	}
+	wasInterrupted := m.stopRequested || podinfo.IsDisrupted(p) || podinfo.NodeFault(p) != ""
+	if (exit != nil || gone) && hadPod && wasInterrupted && p.Status.StartTime != nil && t.queue != nil {
+		t.pending.Interrupted = append(t.pending.Interrupted, p.Annotations[podinfo.AnnotationAdopted])
 	}
 	exit = m.adoptedExit(exit, gone)
 	switch {
@@ -244,10 +250,11 @@ func (t *Table) end(id runner.ID, m *member, exit *runner.Exit) {
 }
 
 // gangContinuesWithout reports whether a gang keeps running without the given member. That requires another member with
-// a live pod, and a gang that gpupool only inferred, since the pods of such a gang may be independent.
+// a live pod. The gang must be one that gpupool only inferred, since its pods may be independent, or one of Kueue's pod
+// groups, whose user replaces a pod that has failed.
 func (t *Table) gangContinuesWithout(id runner.ID) bool {
 	task := t.tasks[id.TaskID()]
-	if task == nil || !task.Inferred {
+	if task == nil || !task.Inferred && !t.members[id].isInPodGroup() {
 		return false
 	}
 	other := id

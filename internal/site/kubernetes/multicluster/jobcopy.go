@@ -18,7 +18,7 @@ import (
 
 // The labels and annotations of a Job that is dispatched to a neighbour (another cluster), and of its copy there.
 const (
-	LabelNeighbour        = "gpupool.dev/neighbour" // on a local Job: the neighbour that it was sent to
+	LabelNeighbour        = workload.LabelNeighbour // on a local Job: the neighbour that it was sent to
 	annotationCopyStarted = "gpupool.dev/begun"     // on a local Job: its copy has started, so the copy's deadline is running
 	labelOrigin           = workload.LabelOrigin    // on a copy: the installation that sent it
 )

@@ -33,11 +33,16 @@ type Binder struct {
 
 	slots chan struct{} // semaphore for concurrent Ungate calls
 	busy  sync.Map      // UIDs of pods that are being ungated, or whose devices are being released
+
+	reserved reservations
 }
 
 // NewBinder returns a binder for the pods of an installation.
 func NewBinder(a *kubeapi.Client, nodes *inventory.Inventory, installation string, log *slog.Logger) *Binder {
-	return &Binder{api: a, inventory: nodes, installation: installation, log: log, slots: make(chan struct{}, maxUngating)}
+	return &Binder{
+		api: a, inventory: nodes, installation: installation, log: log, slots: make(chan struct{}, maxUngating),
+		reserved: reservations{byGroup: map[string][]*corev1.Pod{}, passing: map[*corev1.Pod]string{}, mayHaveStray: true},
+	}
 }
 
 // maxUngating bounds the pods that are ungated at once. Each takes several writes, and in a burst they would
@@ -113,8 +118,10 @@ func (b *Binder) Ungate(ctx context.Context, p *corev1.Pod, s runner.Spec, steer
 	if err != nil {
 		return nil, err
 	}
-	nominates := steering == NominateNode
-	if nominates {
+	nominates := b.takeReservation(ctx, s.AdoptedWorkload, p, s.Host)
+	nominates = b.passReservations(ctx, s.AdoptedWorkload, p, s.Host) || nominates
+	if steering == NominateNode && !nominates {
+		nominates = true
 		b.Nominate(ctx, p, s.Host)
 	}
 	var updated corev1.Pod

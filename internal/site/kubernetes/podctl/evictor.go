@@ -3,19 +3,15 @@ package podctl
 import (
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"log/slog"
 	"maps"
 	"net/http"
-	stdpath "path"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
 	corev1 "k8s.io/api/core/v1"
-	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/types"
 
@@ -76,15 +72,11 @@ func (e *Evictor) Preempt(ctx context.Context, p *corev1.Pod, eviction Eviction)
 	switch {
 	case err != nil: // The pod's owners could not be read, which is handled below.
 	case suspends && eviction.NoRestart: // The job stays suspended until its user resumes it.
-		action, err = "suspended", e.PatchOwner(ctx, job.Path,
-			workload.SuspendPatch(job.SuspendField, true /* suspend */, false /* autoResume */))
-		if err == nil {
-			err = e.clearStartTime(ctx, job.Path)
-		}
+		action, err = "suspended", e.StopAtLimit(ctx, job.Path, job.SuspendField)
 	case suspends && job.State == workload.Active: // If the user has suspended the job, gpupool must not resume it later.
 		e.shortenGrace(ctx, job, eviction)
 		firstForTask = e.noteSuspended(eviction.Task, job)
-		action, err = "suspended", e.SetSuspended(ctx, job.Path, job.SuspendField, true /* suspend */)
+		action, err = "suspended", e.Change(ctx, job.Path, job.SuspendField, workload.Change{State: workload.JobPreempted})
 		e.noteSuspended(eviction.Task, job) // Resume may have run for this task while the request was in flight.
 	case job.IsNotebook() && eviction.Reason.Code == work.Idle:
 		eviction.Reason.Msg = "its GPUs were idle and other workloads are queued for them: restart the notebook when you need it"
@@ -180,8 +172,8 @@ func (e *Evictor) Resume(ctx context.Context, task work.TaskID) {
 	}
 	current, err := e.owners.Read(ctx, job)
 	// The job may have been deleted since, or resumed and then suspended by its user or in the queue.
-	if err == nil && current.State() == workload.Active && current.ResumeField() != nil && current.Metadata.Labels[workload.LabelQueued] == "" {
-		err = e.SetSuspended(ctx, job.Path, job.SuspendField, false /* suspend */)
+	if err == nil && !current.HasEnded() && current.JobState() == workload.JobPreempted {
+		err = e.ResumeJob(ctx, job.Path, current)
 	}
 	if err != nil {
 		e.log.Warn("cannot resume a preempted job yet; will retry", "job", job.Path, "err", err)
@@ -200,53 +192,6 @@ func (e *Evictor) TakeStopped(owner types.UID) bool {
 		}
 	}
 	return false
-}
-
-// SetSuspended suspends a whole job, or resumes it. Its controller ends its pods, with their own grace
-// period, and counts no failure.
-func (e *Evictor) SetSuspended(ctx context.Context, path string, field []string, suspend bool) error {
-	if !suspend {
-		if err := e.checkNoFalseSuccess(ctx, path); err != nil {
-			return err
-		}
-		if err := e.clearStartTime(ctx, path); err != nil {
-			return err
-		}
-	}
-	return e.PatchOwner(ctx, path, workload.SuspendPatch(field, suspend, suspend /* autoResume */))
-}
-
-// checkNoFalseSuccess returns an error while a Kubeflow job has a deleted pod that exited with 0. Once resumed, the training
-// operator would count that pod as a success (UpdateJobReplicaStatuses in its pkg/core/status.go).
-func (e *Evictor) checkNoFalseSuccess(ctx context.Context, path string) error {
-	if !strings.HasPrefix(path, "/apis/kubeflow.org/") {
-		return nil
-	}
-	_, rest, _ := strings.Cut(path, "/namespaces/")
-	namespace, _, _ := strings.Cut(rest, "/")
-	pods, err := e.api.ListPods(ctx, namespace, "training.kubeflow.org/job-name="+stdpath.Base(path))
-	for i := range pods {
-		if p := &pods[i]; p.DeletionTimestamp != nil && p.Status.Phase == corev1.PodSucceeded {
-			return fmt.Errorf("its pod %s is not gone yet, and would count as a success", p.Name)
-		}
-	}
-	return err
-}
-
-// clearStartTime prepares a suspended Job for its resumption, as Kueue does. Early releases of Kubernetes 1.32 to 1.34
-// otherwise reject every later update of its status, so it never completes (kubernetes/kubernetes#134521). The patch
-// is refused if the Job is running again.
-func (e *Evictor) clearStartTime(ctx context.Context, path string) error {
-	if !strings.HasPrefix(path, "/apis/batch/") {
-		return nil
-	}
-	err := e.PatchOwner(ctx, path+"/status", []byte(`{"status":{"startTime":null}}`))
-	return kubeapi.IgnoreStatus(err, http.StatusUnprocessableEntity, http.StatusForbidden)
-}
-
-// PatchOwner applies a merge patch to the object at an API path.
-func (e *Evictor) PatchOwner(ctx context.Context, path string, body []byte) error {
-	return e.api.Patch(types.MergePatchType).AbsPath(path).Body(body).Do(ctx).Error()
 }
 
 func (e *Evictor) stopNotebook(ctx context.Context, o workload.Workload) error {
@@ -304,40 +249,4 @@ func disruption(reason, message string) []kubeapi.MergePatch {
 
 func (e *Evictor) patchStatus(ctx context.Context, p *corev1.Pod, status kubeapi.MergePatch) error {
 	return kubeapi.IgnoreStatus(e.api.PatchPodStatus(ctx, p, status), http.StatusNotFound)
-}
-
-// ResumeAll resumes the jobs of a collection that gpupool has suspended, except those whose paths
-// are listed.
-func (e *Evictor) ResumeAll(ctx context.Context, path string, except map[string]bool) (resumed int, err error) {
-	text, err := e.api.GetJSON(ctx, path)
-	if apierrors.IsNotFound(err) { // the cluster has no such kind
-		return 0, nil
-	}
-	var list struct {
-		metav1.TypeMeta
-		Items []struct{ Metadata metav1.ObjectMeta }
-	}
-	if err == nil {
-		err = json.Unmarshal(text, &list)
-	}
-	if err != nil {
-		return 0, err
-	}
-	apiPrefix, plural := stdpath.Split(path)
-	itemType := metav1.TypeMeta{APIVersion: list.APIVersion, Kind: strings.TrimSuffix(list.Kind, "List")}
-	field := workload.SuspendFieldOf(itemType)
-	for i := range list.Items {
-		m := &list.Items[i].Metadata
-		jobPath := apiPrefix + "namespaces/" + m.Namespace + "/" + plural + "/" + m.Name
-		if m.Annotations[workload.AnnotationSuspended] == "" || except[jobPath] {
-			continue
-		}
-		switch resumeErr := e.SetSuspended(ctx, jobPath, field, false /* suspend */); {
-		case resumeErr == nil:
-			resumed++
-		case !apierrors.IsNotFound(resumeErr): // Keep the error, and continue with the other jobs.
-			err = errors.Join(err, resumeErr)
-		}
-	}
-	return resumed, err
 }

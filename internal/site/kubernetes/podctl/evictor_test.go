@@ -23,16 +23,16 @@ func TestResumeAllContinuesAfterErrors(t *testing.T) {
 		case "jobs":
 			list := []string{}
 			for _, name := range []string{"gone", "kept", "well"} {
-				list = append(list, fmt.Sprintf(`{"metadata": {"name": %q, "namespace": "a", "annotations": {%q: "true"}}}`, name, workload.AnnotationSuspended))
+				list = append(list, fmt.Sprintf(`{"metadata": {"name": %q, "namespace": "a", "annotations": {%q: "true"}}, "spec": {"suspend": true}}`, name, workload.AnnotationSuspended))
 			}
-			fmt.Fprintf(w, `{"items": [%s]}`, strings.Join(list, ","))
+			fmt.Fprintf(w, `{"apiVersion": "batch/v1", "kind": "JobList", "items": [%s]}`, strings.Join(list, ","))
 		case "gone":
 			http.Error(w, name, http.StatusNotFound)
 		case "kept":
 			http.Error(w, name, http.StatusForbidden)
 		}
 	}), nil, nil)
-	if n, err := e.ResumeAll(t.Context(), "/apis/batch/v1/jobs", nil); n != 1 || kubeapi.StatusCode(err) != http.StatusForbidden {
+	if n, err := e.ResumeAll(t.Context(), "/apis/batch/v1/jobs"); n != 1 || kubeapi.StatusCode(err) != http.StatusForbidden {
 		t.Errorf("%d jobs were resumed: %v", n, err)
 	}
 }
@@ -59,8 +59,8 @@ func TestWritesToPlainJob(t *testing.T) {
 				case name == "v1":
 					fmt.Fprint(w, `{"resources": [{"name": "jobs", "kind": "Job", "namespaced": true}]}`)
 				default:
-					fmt.Fprint(w, `{"apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": "train", "uid": "j", "annotations": {"gpupool.dev/suspended": "true"}},
-						"spec": {"parallelism": 2, "completions": 2}}`)
+					fmt.Fprintf(w, `{"apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": "train", "uid": "j", "annotations": {"gpupool.dev/suspended": "true"}},
+						"spec": {"parallelism": 2, "completions": 2, "suspend": %t}, "status": {"startTime": "2027-01-01T00:00:00Z"}}`, len(writes) > 0)
 				}
 			})
 			p := kubetest.Pod("p", 1, 1)

@@ -15,6 +15,11 @@ type HostRequests struct{ CPUMilli, MemoryBytes int64 }
 // MiB is in bytes.
 const MiB = 1 << 20
 
+// Plus returns the sum of two requests.
+func (r HostRequests) Plus(other HostRequests) HostRequests {
+	return HostRequests{r.CPUMilli + other.CPUMilli, r.MemoryBytes + other.MemoryBytes}
+}
+
 // HostRequestsOf returns a pod's CPU and memory requests as kube-scheduler counts them: with init containers, sidecars
 // and overhead.
 func HostRequestsOf(p *corev1.Pod) HostRequests {
@@ -85,6 +90,7 @@ func Summary(p *corev1.Pod) *corev1.Pod {
 	out.ResourceVersion = p.ResourceVersion
 	out.Spec.NodeName = p.Spec.NodeName
 	out.Spec.Priority = p.Spec.Priority
+	out.Spec.RestartPolicy = p.Spec.RestartPolicy
 	out.Status.Phase = p.Status.Phase
 	out.Labels = p.Labels
 	if ports := HostPorts(p); ports != nil {

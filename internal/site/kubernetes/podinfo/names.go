@@ -40,6 +40,9 @@ const (
 	AnnotationHeldAt = "gpupool.dev/held-at" // when its eviction was last tried, in RFC 3339
 )
 
+// LabelKueueGroup names the group of plain pods that a pod starts with.
+const LabelKueueGroup = "kueue.x-k8s.io/pod-group-name"
+
 // LabelProduct is where GPU feature discovery names a node's GPUs.
 const LabelProduct = "nvidia.com/gpu.product"
 

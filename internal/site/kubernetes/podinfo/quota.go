@@ -2,6 +2,8 @@ package podinfo
 
 import (
 	"maps"
+	"slices"
+	"strings"
 
 	corev1 "k8s.io/api/core/v1"
 )
@@ -31,4 +33,12 @@ func AddMissingRequests(p *corev1.Pod) (added bool) {
 		}
 	}
 	return added
+}
+
+// QuotaCountsPods reports whether pods use up an entry of a ResourceQuota. The names are those of podComputeUsageHelper in
+// Kubernetes' pkg/quota/v1/evaluator/core/pods.go.
+func QuotaCountsPods(name corev1.ResourceName) bool {
+	hasPrefix := func(prefix string) bool { return strings.HasPrefix(string(name), prefix) }
+	return slices.Contains([]corev1.ResourceName{"pods", "count/pods", "cpu", "memory", "ephemeral-storage"}, name) ||
+		name != corev1.ResourceRequestsStorage && slices.ContainsFunc([]string{"requests.", "limits.", "hugepages-"}, hasPrefix)
 }

@@ -58,6 +58,13 @@ func (s *Set) Add(group string, p *corev1.Pod) {
 	s.byKey[key].Count++
 }
 
+// Copies returns the set of a Job whose pods are all like one. It is not meant to be stored.
+func Copies(p *corev1.Pod, count int, generation int64) *Set {
+	k := kindOf(&p.ObjectMeta, &p.Spec)
+	k.Count = min(count, maxPods)
+	return &Set{Generation: generation, Kinds: []*kind{k}}
+}
+
 // kindOf keeps what decides how a pod is queued.
 func kindOf(m *metav1.ObjectMeta, spec *corev1.PodSpec) *kind {
 	k := &kind{Spec: *spec}
@@ -70,7 +77,7 @@ func kindOf(m *metav1.ObjectMeta, spec *corev1.PodSpec) *kind {
 	}
 	for key, value := range m.Annotations { // map order is irrelevant: the result is a map
 		isOfTask := key == podinfo.AnnotationMemberID || key == podinfo.AnnotationAdopted || key == podinfo.AnnotationGPUNumbers
-		if strings.HasPrefix(key, "gpupool.dev/") && !isOfTask {
+		if strings.HasPrefix(key, "gpupool.dev/") && !isOfTask || strings.Contains(key, "kueue.x-k8s.io/") {
 			k.Metadata.Annotations[key] = value
 		}
 	}

@@ -20,6 +20,7 @@ import (
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 	"github.com/gpupool/gpupool/internal/site/kubernetes"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/controlplane"
+	"github.com/gpupool/gpupool/internal/site/kubernetes/kubeapi"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/webhook"
 )
 
@@ -248,9 +249,9 @@ func TestKubernetesAdmission(t *testing.T) {
 		t.Error("a second replica replaced the CA")
 	}
 
-	registered := c.call(http.MethodGet, webhook.ConfigurationPath, nil)
+	registered := c.call(http.MethodGet, kubeapi.PodWebhooks, nil)
 	c.call(http.MethodDelete, secret, nil)
-	c.until("a new CA is published", func() bool { return c.call(http.MethodGet, webhook.ConfigurationPath, nil) != registered })
+	c.until("a new CA is published", func() bool { return c.call(http.MethodGet, kubeapi.PodWebhooks, nil) != registered })
 	c.await(gate)
 
 	second.Close()

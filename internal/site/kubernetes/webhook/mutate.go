@@ -9,10 +9,11 @@ import (
 
 	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
 
-	"github.com/gpupool/gpupool/internal/lazyregexp"
 	batchv1 "k8s.io/api/batch/v1"
 	corev1 "k8s.io/api/core/v1"
 	"k8s.io/apimachinery/pkg/api/resource"
+
+	"github.com/gpupool/gpupool/internal/lazyregexp"
 )
 
 // This file does in Go what deploy/kubernetes/policy.yaml does in CEL. Change both together:
@@ -34,6 +35,8 @@ const (
 // AnnotationAnySize marks a fractional-GPU pod whose device size was chosen at admission from the sizes that were free.
 // gpupool may recreate the pod if another size becomes free.
 const AnnotationAnySize = "gpupool.dev/any-size"
+
+type object = map[string]any
 
 // operation is one step of a JSON patch (RFC 6902).
 type operation struct {
@@ -66,7 +69,6 @@ func escape[T ~string](key T) string {
 // mutateJob keeps a preemption from counting as a failure of the Job. Kubernetes accepts a
 // podFailurePolicy only together with this podReplacementPolicy.
 func mutateJob() (p patch) {
-	type object = map[string]any
 	p.add("/spec/podReplacementPolicy", "Failed")
 	p.add("/spec/podFailurePolicy", object{"rules": []object{{
 		"action": "Ignore", "onPodConditions": []object{{"type": corev1.DisruptionTarget, "status": corev1.ConditionTrue}},

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"reflect"
 	"time"
@@ -13,12 +14,11 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/runtime"
 	"k8s.io/apimachinery/pkg/types"
+
+	"github.com/gpupool/gpupool/internal/site/kubernetes/kubeapi"
 )
 
-// ConfigurationPath is the API path of the MutatingWebhookConfiguration in gate.yaml.
-const ConfigurationPath = "/apis/admissionregistration.k8s.io/v1/mutatingwebhookconfigurations/zz-gpupool"
-
-// RerunWebhook is the entry of that configuration that keeps a Job from counting an interrupted pod as a success.
+// RerunWebhook is the entry of zz-gpupool that keeps a Job from counting an interrupted pod as a success.
 const RerunWebhook = "unfinished.gpupool.dev"
 
 const (
@@ -33,6 +33,8 @@ type configuration struct {
 	Webhooks []struct {
 		ClientConfig clientConfig `json:"clientConfig"`
 	} `json:"webhooks"`
+
+	apiPath string
 }
 
 type clientConfig struct {
@@ -51,26 +53,25 @@ type serviceRef struct {
 // register renews the CAs, tells the API server to trust them, and then renews this replica's
 // certificate. It writes only what differs. The caller holds s.mu.
 func (s *Server) register(ctx context.Context, now time.Time) error {
-	var config configuration
-	text, err := s.o.Client.Get().AbsPath(ConfigurationPath).SetHeader("Accept", runtime.ContentTypeJSON).DoRaw(ctx)
-	if err == nil {
-		err = json.Unmarshal(text, &config)
-	}
+	config, err := s.readConfiguration(ctx, kubeapi.PodWebhooks)
 	if err != nil {
 		return fmt.Errorf("cannot read the MutatingWebhookConfiguration: %w", err)
 	}
-	cas, err := s.renewAuthorities(ctx, &config, now)
+	cas, err := s.renewAuthorities(ctx, config, now)
 	if err != nil {
 		return fmt.Errorf("cannot maintain the Secret %s/%s: %w", namespace, secretName, err)
 	}
-	if s.advertise { // Outside the cluster, only the leader points the API server at itself.
-		if err := s.updateConfiguration(ctx, &config, cas.bundle()); err != nil {
+	var jobsErr error // Pods can be admitted without those configurations.
+	if s.advertise {  // Outside the cluster, only the leader points the API server at itself.
+		jobsErr = errors.Join(s.registerIfPresent(ctx, kubeapi.JobWebhooks, jobsPath, cas.bundle()),
+			s.registerIfPresent(ctx, kubeapi.ProbeWebhook, probePath, cas.bundle()))
+		if err := s.updateConfiguration(ctx, config, path, cas.bundle()); err != nil {
 			return fmt.Errorf("cannot update the MutatingWebhookConfiguration: %w", err)
 		}
 	}
 	signer := cas.signer(now)
 	if signer.cert.Equal(s.signedBy) {
-		return nil
+		return jobsErr
 	}
 	certificate, err := signer.issue(s.host)
 	if err != nil {
@@ -78,6 +79,26 @@ func (s *Server) register(ctx context.Context, now time.Time) error {
 	}
 	s.signedBy = signer.cert
 	s.certificate.Store(certificate)
+	return jobsErr
+}
+
+func (s *Server) readConfiguration(ctx context.Context, apiPath string) (*configuration, error) {
+	config := &configuration{apiPath: apiPath}
+	text, err := s.o.Client.Get().AbsPath(apiPath).SetHeader("Accept", runtime.ContentTypeJSON).DoRaw(ctx)
+	if err == nil {
+		err = json.Unmarshal(text, config)
+	}
+	return config, err
+}
+
+func (s *Server) registerIfPresent(ctx context.Context, apiPath, urlPath string, bundle []byte) error {
+	config, err := s.readConfiguration(ctx, apiPath)
+	if err == nil {
+		err = s.updateConfiguration(ctx, config, urlPath, bundle)
+	}
+	if err != nil && !apierrors.IsNotFound(err) {
+		return fmt.Errorf("cannot update %s: %w", apiPath, err)
+	}
 	return nil
 }
 
@@ -109,9 +130,11 @@ func (s *Server) renewAuthorities(ctx context.Context, owner *configuration, now
 	return cas, write.Namespace(namespace).Resource("secrets").Body(&secret).Do(ctx).Error()
 }
 
-func (s *Server) updateConfiguration(ctx context.Context, config *configuration, bundle []byte) error {
-	want := s.endpoint
-	want.CABundle = bundle
+func (s *Server) updateConfiguration(ctx context.Context, config *configuration, urlPath string, bundle []byte) error {
+	want := clientConfig{Service: &serviceRef{namespace, name, urlPath, 443}, CABundle: bundle}
+	if s.url != "" {
+		want = clientConfig{URL: s.url + urlPath, CABundle: bundle}
+	}
 	var changes patch
 	for i, hook := range config.Webhooks {
 		if !reflect.DeepEqual(hook.ClientConfig, want) {
@@ -127,5 +150,5 @@ func (s *Server) updateConfiguration(ctx context.Context, config *configuration,
 	if err != nil {
 		return err
 	}
-	return s.o.Client.Patch(types.JSONPatchType).AbsPath(ConfigurationPath).Body(body).Do(ctx).Error()
+	return s.o.Client.Patch(types.JSONPatchType).AbsPath(config.apiPath).Body(body).Do(ctx).Error()
 }

@@ -1,8 +1,8 @@
 // Package webhook is the mutating admission webhook that gates GPU pods in clusters without
 // MutatingAdmissionPolicy (docs/adr/023-webhook.md). It manages its own certificates.
 //
-// Every replica serves it. Only an eviction's review needs API calls, and nothing here grows with the
-// cluster: a replica watches one object and reads two more every few seconds.
+// Every replica serves it. Only an eviction's review needs API calls. A replica watches gpupool's ServiceAccount and all
+// ResourceQuotas, and reads four more objects every few seconds.
 package webhook
 
 import (
@@ -32,6 +32,8 @@ const (
 	namespace = "gpupool"
 	name      = "gpupool"
 	path      = "/mutate"
+	jobsPath  = "/jobs"
+	probePath = "/probe"
 )
 
 const (
@@ -55,12 +57,13 @@ type Options struct {
 // Server serves the webhook and keeps it registered.
 type Server struct {
 	o           Options
-	host        string       // the name in its certificate
-	endpoint    clientConfig // how the API server reaches it
+	host        string // the name in its certificate
+	url         string // at which the API server reaches it; "" for a server behind the Service
 	http        *http.Server
 	certificate atomic.Pointer[tls.Certificate]
 	account     cache.Store // gpupool's ServiceAccount; see serviceAccountAnnotations
 	watch       cache.Controller
+	quotas      cache.SharedIndexInformer
 	stop        context.CancelFunc
 	running     sync.WaitGroup
 	drainBegan  sync.Map // times by node; see awaitsJobs
@@ -81,6 +84,8 @@ func Start(ctx context.Context, o Options) (*Server, error) {
 	}
 	mux := http.NewServeMux()
 	mux.HandleFunc("POST "+path, s.handleReview)
+	mux.HandleFunc("POST "+jobsPath, s.handle(s.reviewJob))
+	mux.HandleFunc("POST "+probePath, s.handle(reviewProbe))
 	s.http = &http.Server{
 		Handler:      mux,
 		ReadTimeout:  timeout,
@@ -94,6 +99,8 @@ func Start(ctx context.Context, o Options) (*Server, error) {
 			fields.OneTermEqualSelector("metadata.name", name)),
 		ObjectType: &corev1.ServiceAccount{}, Handler: cache.ResourceEventHandlerFuncs{},
 	})
+	s.quotas = cache.NewSharedIndexInformer(cache.NewListWatchFromClient(o.Client, "resourcequotas", "", fields.Everything()),
+		&corev1.ResourceQuota{}, 0, cache.Indexers{cache.NamespaceIndex: cache.MetaNamespaceIndexFunc})
 	ctx, s.stop = context.WithCancel(ctx)
 	s.sync(ctx)
 	s.running.Go(func() { s.maintain(ctx) })
@@ -105,11 +112,10 @@ func Start(ctx context.Context, o Options) (*Server, error) {
 	return s, nil
 }
 
-// listen opens the webhook's port, and sets s.host and s.endpoint.
+// listen opens the webhook's port, and sets s.host and s.url.
 func (s *Server) listen(ctx context.Context) (net.Listener, error) {
 	if s.o.PodPort != "" {
 		s.host = name + "." + namespace + ".svc"
-		s.endpoint.Service = &serviceRef{namespace, name, path, 443}
 		return new(net.ListenConfig).Listen(ctx, "tcp", ":"+s.o.PodPort)
 	}
 	address := s.o.Address
@@ -122,7 +128,7 @@ func (s *Server) listen(ctx context.Context) (net.Listener, error) {
 	}
 	s.host, _, _ = net.SplitHostPort(address) // Listen has parsed it.
 	port := listener.Addr().(*net.TCPAddr).Port
-	s.endpoint.URL = "https://" + net.JoinHostPort(s.host, strconv.Itoa(port)) + path
+	s.url = "https://" + net.JoinHostPort(s.host, strconv.Itoa(port))
 	return listener, nil
 }
 
@@ -175,6 +181,7 @@ func (s *Server) maintain(ctx context.Context) {
 		if !watching && s.certificate.Load() != nil {
 			watching = true
 			s.running.Go(func() { s.watch.RunWithContext(ctx) })
+			s.running.Go(func() { s.quotas.RunWithContext(ctx) })
 		}
 		select {
 		case <-ctx.Done():

@@ -1,12 +1,16 @@
 package workload
 
 import (
+	"cmp"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
+	"time"
 
 	batchv1 "k8s.io/api/batch/v1"
 	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 )
 
 // LabelOrigin marks a Job that another cluster has dispatched here. Only the sending cluster may suspend or resume the
@@ -23,9 +27,14 @@ type job struct {
 		ActiveDeadlineSeconds    int64
 		PodFailurePolicy         *batchv1.PodFailurePolicy
 		PodReplacementPolicy     batchv1.PodReplacementPolicy
+		BackoffLimitPerIndex     *int
+		Template                 *corev1.PodTemplateSpec // nil unless it may still create pods with GPUs
 	}
 	Status struct {
+		Active        int
 		Succeeded     int
+		Failed        int
+		StartTime     metav1.Time
 		FailedIndexes string
 		Conditions    conditions
 	}
@@ -86,4 +95,49 @@ func (j *job) ignoresDisruptions() bool {
 		Type:   corev1.DisruptionTarget,
 		Status: corev1.ConditionTrue,
 	})
+}
+
+// asJob returns the zero value for another kind.
+func (o *Object) asJob() *job {
+	j, _ := o.kind.(*job)
+	return cmp.Or(j, &job{})
+}
+
+// DeadlineSeconds is the activeDeadlineSeconds of a Job, or 0.
+func (o *Object) DeadlineSeconds() int64 { return o.asJob().Spec.ActiveDeadlineSeconds }
+
+// StartTime is when a Job's deadline began to run, or zero.
+func (o *Object) StartTime() time.Time { return o.asJob().Status.StartTime.Time }
+
+// HasActivePods reports whether the object is a Job that counts pods as active, be they gated or running.
+func (o *Object) HasActivePods() bool { return o.asJob().Status.Active > 0 }
+
+// RunsWithoutGPUs reports whether it is such a Job, and none of its pods is gated.
+func (o *Object) RunsWithoutGPUs() bool {
+	return o.HasActivePods() && o.asJob().Spec.Template == nil && !o.StartTime().IsZero()
+}
+
+// HasFailedPods reports whether the object is a Job that may be backing off. byIndex says that a suspension would then make it
+// forget how often an index has failed.
+func (o *Object) HasFailedPods() (has, byIndex bool) {
+	j := o.asJob()
+	return j.Status.Failed > 0, j.Status.Failed > 0 && j.Spec.BackoffLimitPerIndex != nil
+}
+
+// TemplatePod returns a pod as the controller of a Job that CanBeHeld would create it, and how many of those it would create
+// now (getPodFromTemplate in Kubernetes' pkg/controller/controller_utils.go).
+func (o *Object) TemplatePod() (p *corev1.Pod, count int) {
+	j, m := o.asJob(), &o.Metadata
+	p = Role{Template: j.Spec.Template}.Pod()
+	p.ObjectMeta = metav1.ObjectMeta{
+		GenerateName: m.Name + "-", Namespace: m.Namespace, Labels: maps.Clone(p.Labels), Annotations: maps.Clone(p.Annotations),
+		OwnerReferences: []metav1.OwnerReference{{APIVersion: "batch/v1", Kind: "Job", Name: m.Name, UID: m.UID, Controller: new(true)}},
+	}
+	return p, j.Gang(p, Gang{}).DesiredPods
+}
+
+// LacksFailurePolicy reports whether the object is a Job with GPUs to which admission adds a podFailurePolicy.
+func (o *Object) LacksFailurePolicy() bool {
+	spec := &o.asJob().Spec
+	return spec.Template != nil && spec.Template.Spec.RestartPolicy == corev1.RestartPolicyNever && spec.PodFailurePolicy == nil
 }

@@ -1,6 +1,7 @@
 package workload
 
 import (
+	"path"
 	"slices"
 	"strings"
 
@@ -64,6 +65,12 @@ func SuspendableCollections() (paths []string) {
 		}
 	}
 	return paths
+}
+
+// PathIn returns the API path of an object of one of those collections.
+func (o *Object) PathIn(collection string) string {
+	group, plural := path.Split(collection)
+	return group + "namespaces/" + o.Metadata.Namespace + "/" + plural + "/" + o.Metadata.Name
 }
 
 // SuspendFieldOf returns the path of the field that suspends objects of a kind. The default is spec.suspend.

@@ -14,6 +14,7 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/apimachinery/pkg/types"
 )
 
@@ -80,6 +81,11 @@ type Object struct {
 	gone      bool   // it was deleted, or replaced by another object of the same name
 	path      string // its API path
 	readAt    time.Time
+
+	// These are read only for the kinds that gpupool suspends.
+	suspend     bool
+	lastApplied *bool // the suspend field in the manifest of the last client-side apply
+	managers    []manager
 }
 
 // Decode reads an owner. An object that does not have its kind's schema counts as one of an unknown kind.
@@ -88,7 +94,6 @@ func Decode(text []byte) (*Object, error) {
 	if err := json.Unmarshal(text, x); err != nil {
 		return nil, err
 	}
-	x.Metadata.ManagedFields = nil
 	x.kind = newKind(x.TypeMeta)
 	x.known = x.kind != nil && json.Unmarshal(text, x.kind) == nil
 	if !x.known {
@@ -96,7 +101,24 @@ func Decode(text []byte) (*Object, error) {
 		x.kind = &unknownOwner{}
 		json.Unmarshal(text, x.kind) //nolint:errcheck // fields of another type are left out
 	}
+	if x.malformed || x.SuspendField() != nil {
+		x.suspend = *cmp.Or(suspendIn(text), new(false))
+		x.lastApplied = suspendIn([]byte(x.Metadata.Annotations[corev1.LastAppliedConfigAnnotation]))
+		x.managers = managersOf(x.Metadata.ManagedFields)
+	}
+	if j, isJob := x.kind.(*job); isJob && (x.HasEnded() || j.Spec.Template != nil && !(Role{Template: j.Spec.Template}).usesGPUs()) {
+		j.Spec.Template = nil
+	}
+	x.Metadata.ManagedFields = nil
+	delete(x.Metadata.Annotations, corev1.LastAppliedConfigAnnotation)
 	return x, nil
+}
+
+// FromUnstructured is Decode for an object that the API server has listed, whose metadata is valid.
+func FromUnstructured(u *unstructured.Unstructured) *Object {
+	text, _ := u.MarshalJSON() // It came from JSON.
+	x, _ := Decode(text)
+	return cmp.Or(x, &Object{kind: &unknownOwner{}})
 }
 
 // IsDeleted reports whether the object is gone, or is being deleted.
@@ -111,7 +133,7 @@ func (o *Object) Reference() corev1.ObjectReference {
 	return corev1.ObjectReference{APIVersion: o.APIVersion, Kind: o.Kind, Namespace: m.Namespace, Name: m.Name, UID: m.UID}
 }
 
-// State says whether the object still creates pods. One that gpupool has suspended counts as active, because
+// State says whether the object still creates pods. One that is queued or preempted counts as active, because
 // gpupool will resume it.
 func (o *Object) State() State {
 	_, stopped := o.Metadata.Annotations[AnnotationStopped] // Kubeflow sets it to stop a notebook.
@@ -120,19 +142,11 @@ func (o *Object) State() State {
 		return Failed
 	case stopped:
 		return Suspended
-	case s == Suspended && o.ResumeField() != nil: // gpupool has suspended it.
+	case s == Suspended && (o.JobState() == JobQueued || o.JobState() == JobPreempted):
 		return Active
 	default:
 		return s
 	}
-}
-
-// ResumeField is the field that resumes an object which gpupool has suspended, or nil.
-func (o *Object) ResumeField() []string {
-	if o.Metadata.Annotations[AnnotationSuspended] == "" {
-		return nil
-	}
-	return o.kind.SuspendField()
 }
 
 // WorkloadOf returns a pod's workload by following its controller references upwards. Cache entries older than since
@@ -181,6 +195,7 @@ func (o *Owners) WorkloadOf(ctx context.Context, p *corev1.Pod, since time.Time)
 		w.Gang.Unit = gangOwner.Metadata.Name + w.Gang.Unit
 		w.Gang.MaybeIndependent = false
 	}
+	w.Top = top
 	w.Gang = w.Gang.withDeclaredSize(p)
 	w.MayWaitSuspended = mayWaitSuspended && top != nil && top.SuspendField() != nil
 
@@ -278,11 +293,27 @@ func (o *Owners) read(ctx context.Context, namespace, apiPath string, uid types.
 	x.path, x.readAt = apiPath, began
 	o.mu.Lock()
 	defer o.mu.Unlock()
+	o.store(namespace, uid, x)
+	return x, nil
+}
+
+// NoteNew caches a job that a watch has just reported, which spares its first pod a read. It never replaces what was read.
+func (o *Owners) NoteNew(job *Object, apiPath string) {
+	x, m := *job, &job.Metadata
+	x.path, x.readAt = apiPath, time.Now()
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if m.Generation == 1 && !job.HasEnded() && o.objects[m.Namespace+"/"+string(m.UID)] == nil {
+		o.store(m.Namespace, m.UID, &x)
+	}
+}
+
+// store is called with the lock held.
+func (o *Owners) store(namespace string, uid types.UID, x *Object) {
 	if len(o.objects) > maxCached {
 		clear(o.objects)
 	}
 	o.objects[namespace+"/"+string(uid)] = x
-	return x, nil
 }
 
 func groupPath(version string) string {

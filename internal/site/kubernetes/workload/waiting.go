@@ -1,19 +1,12 @@
 package workload
 
 import (
-	"encoding/json"
 	"slices"
 
 	corev1 "k8s.io/api/core/v1"
 )
 
 // A job that waiting would harm is suspended while it is queued (docs/adr/026-suspending-queued-jobs.md).
-
-// The marks of such a job, beside AnnotationSuspended.
-const (
-	LabelQueued          = "gpupool.dev/queued"
-	AnnotationQueuedPods = "gpupool.dev/queued-pods" // see package standin
-)
 
 const roleLauncher = "launcher"
 
@@ -58,48 +51,4 @@ func (s *jobSet) activeRolesWithoutGPUs(role string) (names []string) {
 		}
 	}
 	return names
-}
-
-// SuspendField is the field that suspends the object, or nil.
-func (o *Object) SuspendField() []string { return o.kind.SuspendField() }
-
-// IsSuspended reports whether its suspend field is set, whoever has set it.
-func (o *Object) IsSuspended() bool { return !o.IsDeleted() && o.kind.State() == Suspended }
-
-// QueuePatch is the merge patch that suspends a queued job, unless it has changed since it was read.
-func (o *Object) QueuePatch(pods string) []byte {
-	return patchOf(o.SuspendField(), true, map[string]any{
-		"resourceVersion": o.Metadata.ResourceVersion,
-		"labels":          map[string]any{LabelQueued: "true"},
-		"annotations":     map[string]any{AnnotationSuspended: "true", AnnotationQueuedPods: pods},
-	})
-}
-
-// UnmarkedPatch is the merge patch that sets the suspend field and removes gpupool's marks, unless the object has changed
-// since it was read.
-func (o *Object) UnmarkedPatch(suspend bool) []byte {
-	metadata := marks(nil)
-	metadata["resourceVersion"] = o.Metadata.ResourceVersion
-	return patchOf(o.SuspendField(), suspend, metadata)
-}
-
-// marks is the metadata of a job that is not suspended in the queue. In a merge patch, null removes a key.
-func marks(suspended any) map[string]any {
-	return map[string]any{
-		"labels":      map[string]any{LabelQueued: nil},
-		"annotations": map[string]any{AnnotationSuspended: suspended, AnnotationQueuedPods: nil},
-	}
-}
-
-func patchOf(field []string, suspend bool, metadata map[string]any) []byte {
-	patch := map[string]any{"metadata": metadata}
-	if field != nil {
-		var value any = suspend
-		for _, name := range slices.Backward(field[1:]) {
-			value = map[string]any{name: value}
-		}
-		patch[field[0]] = value
-	}
-	text, _ := json.Marshal(patch) // maps of strings and booleans
-	return text
 }

@@ -8,6 +8,7 @@ package workload
 
 import (
 	"path"
+	"slices"
 	"strings"
 
 	batchv1 "k8s.io/api/batch/v1"
@@ -37,13 +38,8 @@ const (
 	Failed // or deleted
 )
 
-// Annotations on owners.
-const (
-	// AnnotationSuspended marks a job that gpupool has suspended, and so will resume.
-	AnnotationSuspended = "gpupool.dev/suspended"
-	// AnnotationStopped is how Kubeflow stops a notebook. Its web UI starts it again.
-	AnnotationStopped = "kubeflow-resource-stopped"
-)
+// AnnotationStopped is how Kubeflow stops a notebook. Its web UI starts it again.
+const AnnotationStopped = "kubeflow-resource-stopped"
 
 // Workload is the object at the top of a pod's chain of controllers, and the pod's gang in it.
 type Workload struct {
@@ -54,6 +50,8 @@ type Workload struct {
 	Gang  Gang
 	State State // when its top owner was last read
 
+	// Top is the top owner as it was last read, or nil.
+	Top *Object
 	// SuspendField is set if the workload is preempted by suspending it.
 	SuspendField []string
 	// UnreadableOwner names the pod's controller if gpupool may not read it, and so cannot know whether it recreates
@@ -67,7 +65,7 @@ type Workload struct {
 	OwnFailurePolicy *batchv1.PodFailurePolicy
 	// CountsDeletions says that the pod's Job counts a pod as failed as soon as it is deleted.
 	CountsDeletions bool
-	// DeadlineSeconds is the activeDeadlineSeconds of the pod's Job or Kubeflow job, or 0.
+	// DeadlineSeconds is the activeDeadlineSeconds of the pod's owners, or 0.
 	DeadlineSeconds int64
 	// HasLauncher says that a pod without GPUs starts at once, and fails without the gang.
 	HasLauncher bool
@@ -97,16 +95,14 @@ func (w Workload) IsPlainJob() bool {
 
 func (w Workload) resource() string { return path.Base(path.Dir(w.Path)) }
 
-// SuspendPatch is the merge patch that suspends or resumes an object, and notes whether gpupool will resume it.
-func SuspendPatch(field []string, suspend, autoResume bool) []byte {
-	if autoResume {
-		return patchOf(field, suspend, marks("true"))
-	}
-	return patchOf(field, suspend, marks(nil))
-}
-
 // conditions are those of an object's status.
 type conditions []struct{ Type, Status string }
+
+func (all conditions) has(types ...string) bool {
+	return slices.ContainsFunc(all, func(c struct{ Type, Status string }) bool {
+		return c.Status == string(corev1.ConditionTrue) && slices.Contains(types, c.Type)
+	})
+}
 
 // state reads the conditions with which Kubernetes and most operators end a job.
 func (all conditions) state(suspended bool) State {

@@ -191,8 +191,8 @@ func TestJobSettings(t *testing.T) {
 
 func TestSuspendPatch(t *testing.T) {
 	field := SuspendFieldOf(metav1.TypeMeta{APIVersion: "kubeflow.org/v1", Kind: "TFJob"})
-	unittest.Equal(t, "patch", string(SuspendPatch(field, true, true)),
-		`{"metadata":{"annotations":{"gpupool.dev/queued-pods":null,"gpupool.dev/suspended":"true"},"labels":{"gpupool.dev/queued":null}},"spec":{"runPolicy":{"suspend":true}}}`)
+	unittest.Equal(t, "patch", string(Change{State: JobPreempted}.Patch(field)),
+		`{"metadata":{"annotations":{"gpupool.dev/pausing":null,"gpupool.dev/queued-pods":null,"gpupool.dev/suspended":"true"},"labels":{"gpupool.dev/queued":null}},"spec":{"runPolicy":{"suspend":true}}}`)
 }
 
 func TestOwnerLookup(t *testing.T) {
