@@ -26,6 +26,7 @@ type drawnCase struct {
 
 	Relabel       string // what happens to the GPU labels of its last node
 	RivalHasQuota bool   // a ResourceQuota that is never reached
+	Outage        int    // the server is down while this workload is created, and the earlier Jobs are applied again; 0 for none
 }
 
 type drawnNode struct {
@@ -41,6 +42,7 @@ type drawnWorkload struct {
 
 	Deadline, Downloads bool
 	Policy              string
+	Manifest, Sync      string // what a Job's manifest says of suspend, and how it is applied again; see drawn_syncs_test.go
 }
 
 func oneOf[T any](r *rand.Rand, all ...T) T { return all[r.IntN(len(all))] }
@@ -76,6 +78,7 @@ func drawCase(seed int) drawnCase {
 		c.Workloads = slices.Insert(c.Workloads, r.IntN(len(c.Workloads)+1), drawnWorkload{Name: "model", Kind: "model", Pods: 1, GPUs: 1, Tenant: rival})
 	}
 	c.drawHazards()
+	c.drawSyncs()
 	return c
 }
 

@@ -116,6 +116,7 @@ func (r *drawnRun) run(breaksWatches bool) {
 	r.restartBefore("all, to read its pools")
 	r.create()
 	r.observe(10 * time.Second)
+	r.syncJobs(false /* isDown */)
 	r.relabel(whileTheyRun)
 	r.observe(15 * time.Second)
 	if breaksWatches { // A new API server has none of the events that the stopped server has missed, so that must relist.
@@ -137,6 +138,7 @@ func (r *drawnRun) run(breaksWatches bool) {
 	if slices.ContainsFunc(r.pairs, func(pair [2]*side) bool { return slices.ContainsFunc(pair[1].pods, isDownloading) }) {
 		r.observe(4 * time.Minute) // The downloads outlast the default start timeout, which a restart begins anew.
 	}
+	r.syncJobs(false /* isDown */)
 	r.relabel(beforeTheyFinish)
 	r.restartBefore("completion")
 	r.compare()
@@ -189,18 +191,23 @@ func (r *drawnRun) create() {
 	r.observe(6 * time.Second)
 	for i := range 6 {
 		r.restartBefore(fmt.Sprint("workload ", i))
-		r.each(func(s *side) {
-			if i >= len(s.Workloads) {
-				return
-			}
-			if s.created++; s.Workloads[i].Kind == "model" && s.name == s.pool() {
-				r.MustRun("models", "add", s.name, "--pool", s.name, "--pinned", "--image", "engine:1", "--", "serve", "$PORT")
-				return
-			}
-			for _, x := range s.Workloads[i].objects(s.name, s.pool()) {
-				if err := r.Create(r.ctx, x); x["kind"] != "Pod" { // A ResourceQuota may refuse a bare pod.
-					harness.Must(r.T, err)
+		isModel := func(s *side) bool {
+			return i < len(s.Workloads) && s.Workloads[i].Kind == "model" && s.name == s.pool()
+		}
+		r.duringOutageBefore(i, func(isDown bool) {
+			r.syncJobs(isDown)
+			r.each(func(s *side) {
+				if i < len(s.Workloads) {
+					s.created++
 				}
+				if i < len(s.Workloads) && !isModel(s) {
+					r.createWorkload(s, s.Workloads[i])
+				}
+			})
+		})
+		r.each(func(s *side) {
+			if isModel(s) {
+				r.MustRun("models", "add", s.name, "--pool", s.name, "--pinned", "--image", "engine:1", "--", "serve", "$PORT")
 			}
 		})
 		r.observe(2 * time.Second)
