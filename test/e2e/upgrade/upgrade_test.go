@@ -148,9 +148,8 @@ func TestStoredData(t *testing.T) {
 		if err := json.Unmarshal(orFatal(os.ReadFile(filepath.Join(release, "contents.json")))(t), &before); err != nil {
 			t.Fatal(err)
 		}
-		for _, source := range []string{"directory", "export"} {
+		for _, source := range []string{"directory", "export"} { // Not in parallel: the data may name a Unix account, which each removes.
 			t.Run(source, func(t *testing.T) {
-				t.Parallel()
 				dir := t.TempDir()
 				runIn(t, dir, "tar", "-xzf", filepath.Join(release, "data.tar.gz"))
 				// The changelog's upgrade step: the example of 0.1.0 sets alerts.for.
