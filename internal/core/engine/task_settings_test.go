@@ -24,6 +24,10 @@ func taskSettings() map[string]taskSetting {
 			submit: func(s *work.Spec, _ work.Time) { s.Priority = work.High },
 			change: func(id work.TaskID, _ work.Time) Event { return ChangeSpec{Task: id, Priority: new(work.High)} },
 		},
+		"SubPriority": {
+			submit: func(s *work.Spec, _ work.Time) { s.SubPriority = 100 },
+			change: func(id work.TaskID, _ work.Time) Event { return ChangeSpec{Task: id, SubPriority: new(int32(100))} },
+		},
 		"MaxRuntime": {
 			whileRunning: true,
 			submit:       func(s *work.Spec, _ work.Time) { s.MaxRuntime = time.Hour },
