@@ -7,7 +7,7 @@
 // orders the steps and rolls them back. A run costs loading the library and copying the GPU memory.
 // With protocol.KernelFlag it is instead an ordinary task, which tests a GPU for gpupool doctor --run.
 //
-// It was tested against a mock that follows the driver's rules (testdata/cuda), never on a GPU.
+// Its checkpoints were tested against a mock that follows the driver's rules (testdata/cuda), never on a GPU.
 package cudahelper
 
 import (
@@ -193,12 +193,17 @@ func (c command) checkFits(lib *library) error {
 	if err != nil {
 		return err
 	}
-	held := c.heldMiB
-	qualifier := ""
-	if held < 0 { // libcuda does not report it for another process, so assume that its GPUs are full.
+	held, isExact := c.heldMiB, true
+	if held < 0 {
+		held, isExact = usedMemory(c.pid, devices)
+	}
+	if held < 0 { // Assume that its GPUs are full.
 		if held, err = lib.memoryOf(devices); err != nil {
 			return err
 		}
+	}
+	qualifier := ""
+	if !isExact {
 		qualifier = "up to "
 	}
 	available, limitDetail, err := hostmem.Available(c.root, c.pid)
