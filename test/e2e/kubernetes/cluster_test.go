@@ -278,10 +278,10 @@ func TestKubernetesStrict(t *testing.T) {
 	job("first", 1, 2, "sleep", "infinity")
 	c.until("it runs", func() bool { run, _ := c.countPods("strict"); return run == 1 })
 	job("gang", 2, 2, "exit", "0")
-	c.until("one pod of the gang waits for the other", func() bool {
+	c.until("the gang waits for room for both its pods", func() bool {
 		text, err := c.Call(c.ctx, http.MethodGet, "/api/v1/namespaces/strict/events", nil)
 		harness.Must(t, err)
-		return strings.Contains(string(text), "is waiting for its gang: 1 of 2 pods exist")
+		return strings.Contains(string(text), "held until its pods can be created: the ResourceQuota gpus")
 	})
 	_, err = c.Call(c.ctx, http.MethodDelete, "/apis/batch/v1/namespaces/strict/jobs/first?propagationPolicy=Background", nil)
 	harness.Must(t, err)

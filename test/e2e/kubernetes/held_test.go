@@ -185,7 +185,7 @@ func (x *team) deadlineCountsAllTurns() {
 
 func (x *team) deadlineStartsAnewAfterAnInterruption() {
 	x.submit("capped", object{"activeDeadlineSeconds": 3600, "completions": 9})
-	x.takeTurn("capped", 0, 2*time.Second)
+	x.takeTurn("capped", 0, 15*time.Second)
 	x.awaitRunning("capped", 1)
 	for _, p := range x.pods(x.name) {
 		if p.Status.Phase == "Running" {

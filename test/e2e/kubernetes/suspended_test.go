@@ -248,10 +248,10 @@ func (x *team) usersHaveTheLastWord() {
 func (x *team) movesFromKueue() {
 	x.submit("train", object{"suspend": true})
 	x.awaitRunning("train", 1)
-	x.change(x.path("train"), object{"spec": object{"suspend": true}}) // as Argo CD's self-heal does
+	x.change(x.path("train"), object{"spec": object{"suspend": true}}) // TestKubernetesSyncs has the tools that apply it.
 	x.submit("next", object{"suspend": true})
-	x.complete("train", 1)
 	x.complete("next", 1)
+	x.awaitSuspended("train")
 }
 
 func (x *team) sweepWaitsWhole() {

@@ -42,9 +42,13 @@ func (in *Intake) noteInterruption(group string) {
 	}
 }
 
-// syncClocks is called at each tick.
+// syncClocks is called in each round, since a stream of new pods keeps the ticks from being handled.
 func (in *Intake) syncClocks(ctx context.Context) {
 	began := time.Now()
+	if began.Sub(in.clocksReadAt) < explainTick/2 {
+		return
+	}
+	in.clocksReadAt = began
 	startedAt, groups := sync.OnceValue(in.earliestStarts), sync.OnceValue(in.groupsByJob)
 	for uid, r := range in.jobs { // map order is irrelevant: the next tick takes the rest
 		job := r.watched
@@ -91,9 +95,9 @@ func (c *runClock) advance(job *workload.Object, runs bool, since, now time.Time
 	}
 	switch job.JobState() {
 	case workload.JobAdmitted:
-		if runs {
-			c.Attempt += now.Sub(c.readAt).Seconds()
-			c.Total += now.Sub(c.readAt).Seconds()
+		if runs { // After a long round, its pod may be younger than the last reading.
+			seconds := max(min(now.Sub(c.readAt), now.Sub(since)), 0).Seconds()
+			c.Attempt, c.Total = c.Attempt+seconds, c.Total+seconds
 		}
 	case workload.JobPreempted:
 		c.Attempt = 0

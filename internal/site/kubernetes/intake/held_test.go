@@ -139,6 +139,12 @@ func TestRunClock(t *testing.T) {
 		unittest.Equal(f.t, "writes", writesAfter(f, 199), "")
 		unittest.Contains(f.t, "the patch", writesAfter(f, 1), `"activeDeadlineSeconds":1}`)
 	})
+	scenario(t, "a pod that is seen late counts from its start", job(1), func(f *fixture) {
+		run(f, "", stored)
+		time.Sleep(time.Hour)
+		f.observe(f.member("a", 0).RunningOn("n").With(func(p *corev1.Pod) { p.Status.StartTime = new(metav1.Now()) }))
+		unittest.Equal(f.t, "writes", writesAfter(f, 1), "")
+	})
 	scenario(t, "a wait is not counted", job(1), func(f *fixture) {
 		run(f, "", stored)
 		writesAfter(f, 50)

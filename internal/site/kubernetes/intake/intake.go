@@ -107,6 +107,7 @@ type Intake struct {
 	noPlaceholdersLeft   bool
 	lastTurn             map[turn]time.Time // see nextFor
 	reservedAt           time.Time          // see syncReservations
+	clocksReadAt         time.Time
 
 	// What the engine was last told, or has yet to be.
 	nodeSets    map[string][]string      // see defineNodeSets
@@ -181,6 +182,7 @@ func (in *Intake) Run(ctx context.Context, wg *sync.WaitGroup) {
 		in.admitArrivals(ctx, changes.Arrived)
 		in.handleDepartures(ctx, changes.ToReconcile)
 		in.handleJobChanges(ctx)
+		in.syncClocks(ctx)
 		if len(changes.Arrived)+len(changes.ToReconcile) > 0 {
 			continue
 		}
@@ -197,7 +199,6 @@ func (in *Intake) Run(ctx context.Context, wg *sync.WaitGroup) {
 			in.submitGroups(ctx, in.deferredGroups())
 			in.syncAllJobs(ctx)
 			in.syncSuspensions(ctx)
-			in.syncClocks(ctx)
 			in.syncReservations(ctx)
 			if !in.Binder.IsBusy() { // in a burst, the API server's time is better spent on pods that can start
 				in.explain(in.dueForExplanation())

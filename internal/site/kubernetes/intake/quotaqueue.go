@@ -3,6 +3,7 @@ package intake
 import (
 	"cmp"
 	"context"
+	"reflect"
 	"slices"
 	"time"
 
@@ -60,7 +61,8 @@ type roomQueue struct {
 	afterJobs kubeapi.Room // once the namespace's GPU jobs have ended
 
 	released   []work.TaskID
-	isBlocked  bool // nobody may pass, as while an earlier waiter lacks room that running jobs will give back
+	requests   []work.Request // of those
+	isBlocked  bool           // nobody may pass, as while an earlier waiter lacks room that running jobs will give back
 	passesLeft int
 }
 
@@ -100,7 +102,11 @@ func (in *Intake) admit(q *roomQueue, w *quotaWaiter) (obstacle string) {
 func (in *Intake) mayPass(q *roomQueue, w *quotaWaiter) bool {
 	q.passesLeft--
 	isAboutToStart := func(id work.TaskID) bool { return !in.q.NeedsCapacity(id) }
-	if q.isBlocked || q.passesLeft < 0 || !in.Nodes.FitsNow(w.pods) || slices.ContainsFunc(q.released, isAboutToStart) {
+	isAlike := func(r work.Request) bool { return w.task != nil && reflect.DeepEqual(r, w.task.Request) } // That could start as well.
+	if q.isBlocked || q.passesLeft < 0 || slices.ContainsFunc(q.requests, isAlike) {
+		return false
+	}
+	if !in.Nodes.FitsNow(w.pods) || slices.ContainsFunc(q.released, isAboutToStart) {
 		return false
 	}
 	if w.isHeld { // The next would count the same free GPUs.
@@ -129,7 +135,7 @@ func (in *Intake) syncQuotaQueues(ctx context.Context) {
 			}
 			in.setObstacle(ctx, w.task, obstacle)
 			if obstacle == "" {
-				q.released = append(q.released, w.task.Task)
+				q.released, q.requests = append(q.released, w.task.Task), append(q.requests, w.task.Request)
 			}
 		}
 	}
