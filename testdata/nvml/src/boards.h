@@ -1,7 +1,7 @@
 /*
  * The boards that the mock knows. The numbers come from NVIDIA's MIG user guide, from public captures of nvidia-smi (to 128 MiB),
- * and, where neither had one, from us: the memory of the H200 and the RTX PRO 6000, and what 3g, 4g and 7g of a B200
- * hold (marked "ours").
+ * and, where neither had one, from us: the memory of the RTX PRO 6000, and what 3g, 4g and 7g of a B200
+ * hold (marked "ours"). Those of the H200 are from a real one (../machines/h200.txt).
  */
 #ifndef BOARDS_H
 #define BOARDS_H
@@ -57,13 +57,13 @@ static const struct board boards[] = {
 		{3, 5, "4g.40gb", 4, 4, 1, 64, 4, 4, 0, 4, 0, 40448, 0x1},
 		{4, 0, "7g.80gb", 7, 8, 1, 132, 8, 7, 0, 7, 1, 81152, 0x1},
 	}},
-	{"H200-141GB", "NVIDIA H200", NVSWITCH, NVML_DEVICE_ARCH_HOPPER, 9, 0, 0x2335, 8, 7, 132, 143771, 640, 7, {
+	{"H200-141GB", "NVIDIA H200", NVSWITCH, NVML_DEVICE_ARCH_HOPPER, 9, 0, 0x2335, 8, 7, 132, 143771, 615, 7, {
 		{0, 19, "1g.18gb", 1, 1, 7, 16, 1, 1, 0, 1, 0, 16384, 0x7f},
 		{7, 20, "1g.18gb+me", 1, 1, 1, 16, 1, 1, 0, 1, 1, 16384, 0x7f},
-		{9, 15, "1g.35gb", 1, 2, 4, 26, 1, 1, 0, 1, 0, 33024, 0x55},
-		{1, 14, "2g.35gb", 2, 2, 3, 32, 2, 2, 0, 2, 0, 33024, 0x15},
-		{2, 9, "3g.71gb", 3, 4, 2, 60, 3, 3, 0, 3, 0, 71168, 0x11},
-		{3, 5, "4g.71gb", 4, 4, 1, 64, 4, 4, 0, 4, 0, 71168, 0x1},
+		{9, 15, "1g.35gb", 1, 2, 4, 26, 1, 1, 0, 1, 0, 33280, 0x55},
+		{1, 14, "2g.35gb", 2, 2, 3, 32, 2, 2, 0, 2, 0, 33280, 0x15},
+		{2, 9, "3g.71gb", 3, 4, 2, 60, 3, 3, 0, 3, 0, 71424, 0x11},
+		{3, 5, "4g.71gb", 4, 4, 1, 64, 4, 4, 0, 4, 0, 71424, 0x1},
 		{4, 0, "7g.141gb", 7, 8, 1, 132, 8, 7, 0, 7, 1, 143360, 0x1},
 	}},
 	{"B200-180GB", "NVIDIA B200", NVSWITCH, NVML_DEVICE_ARCH_BLACKWELL, 10, 0, 0x2901, 8, 7, 148, 183359, 728, 7, {

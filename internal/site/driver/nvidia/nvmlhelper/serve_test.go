@@ -151,6 +151,20 @@ func TestDescribe(t *testing.T) {
 	wantEqual(t, m.call(protocol.OpPeers), protocol.Response{Peers: []string{second.UUID}})
 }
 
+func TestMockHasTheProfilesOfARealH200(t *testing.T) {
+	report, err := os.ReadFile(filepath.Join(hosttest.RepoRoot(t), "testdata", "nvml", "machines", "h200.txt"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	m := newMachine(t, mockLibrary(t), strings.ReplaceAll(string(report), ";", ",")+";gpu 1 H200-141GB")
+	profilesOf := func(index int) []protocol.Profile {
+		uuid := m.dispatch(protocol.Request{Op: protocol.OpDescribe, Index: index}).GPU.UUID
+		return m.dispatch(protocol.Request{Op: protocol.OpProfiles, GPU: uuid}).Profiles
+	}
+	wantEqual(t, len(profilesOf(0)), 7)
+	wantEqual(t, profilesOf(1), profilesOf(0))
+}
+
 func TestState(t *testing.T) {
 	library := mockLibrary(t)
 	procs := []protocol.Process{{PID: 70, UsedMiB: 500}}
