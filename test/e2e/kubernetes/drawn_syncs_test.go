@@ -2,6 +2,7 @@ package kubernetes
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"math/rand/v2"
@@ -64,12 +65,17 @@ func (r *drawnRun) createOnce(x object) error {
 	return r.Create(ctx, x)
 }
 
+// applyJob does not wait for a webhook that is down, as Call would. It does wait for an answer.
 func (r *drawnRun) applyJob(s *side, w drawnWorkload, job object) error {
-	ctx, cancel := context.WithTimeout(r.ctx, map[bool]time.Duration{true: 3 * time.Second, false: time.Minute}[r.pool == nil])
-	defer cancel()
 	path := fmt.Sprintf("/apis/batch/v1/namespaces/%s/jobs/%s?fieldManager=gitops&force=%t", s.name+w.Tenant, w.Name, w.Sync == "forced")
-	_, err := r.Call(ctx, http.MethodPatch, path, s.manifestOf(w, job))
-	return err
+	for manifest := s.manifestOf(w, job); ; {
+		ctx, cancel := context.WithTimeout(r.ctx, map[bool]time.Duration{true: 3 * time.Second, false: time.Minute}[r.pool == nil])
+		_, err := r.Call(ctx, http.MethodPatch, path, manifest)
+		cancel()
+		if !errors.Is(err, context.DeadlineExceeded) || r.pool != nil || r.ctx.Err() != nil || strings.Contains(err.Error(), "webhook") {
+			return err
+		}
+	}
 }
 
 // syncJobs applies the unchanged manifests again. Only the webhook for an outage may refuse that.
