@@ -16,7 +16,7 @@ import (
 	"github.com/gpupool/gpupool/internal/site/kubernetes/workload"
 )
 
-// This file keeps a job's suspend field and marks in line with its state, whoever writes them
+// This file derives a job's suspend field and marks from its state, whoever writes them
 // (docs/adr/026-suspending-queued-jobs.md). Package workload decides that state.
 
 // reviewJob admits the creation or an update of a job.
