@@ -34,7 +34,8 @@ type Model struct {
 
 	LogFrom []LogOffset `json:"log_from,omitempty"` // earlier lines under its name are those of a removed model
 
-	Raw json.RawMessage `json:"-"` // the encoded record; nil if it is not stored yet
+	Format int             `json:"format,omitempty"` // see recordFormat
+	Raw    json.RawMessage `json:"-"`                // the encoded record; nil if it is not stored yet
 }
 
 // LogOffset is a place in a worker's log. The JSON keys are persisted.

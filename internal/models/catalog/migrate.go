@@ -1,10 +1,12 @@
 package catalog
 
 import (
+	"cmp"
 	"encoding/json"
 	"strings"
 
 	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/models/engine"
 	"github.com/gpupool/gpupool/internal/models/revision"
 )
 
@@ -18,7 +20,62 @@ func migrate(def *Model, raw json.RawMessage) (err error) {
 	if def.Changes == nil {
 		def.Changes = changesOf(def.History)
 	}
+	if def.Format < recordFormat {
+		return migrateEarlyDefinitions(def, raw)
+	}
 	return nil
+}
+
+// migrateEarlyDefinitions finds the definitions that release 0.5.0 or earlier wrote. Releases up to 0.14.0 marked all others.
+func migrateEarlyDefinitions(def *Model, raw json.RawMessage) error {
+	type mark struct {
+		IsLater bool `json:"reads_wrappers"`
+	}
+	var old struct {
+		mark
+		Previous *mark
+		History  []struct{ Definition mark }
+		Changes  []struct{ Dropped mark }
+	}
+	if err := json.Unmarshal(raw, &old); err != nil {
+		return err
+	}
+	visit := func(d *Definition, m mark) {
+		if d != nil && !m.IsLater {
+			d.keepEarlyLaunch()
+		}
+	}
+	visit(&def.Definition, old.mark)
+	if old.Previous != nil {
+		visit(&def.History[0].Definition, *old.Previous)
+	}
+	for i, r := range old.History {
+		visit(&def.History[i].Definition, r.Definition)
+	}
+	for i, c := range old.Changes {
+		visit(def.Changes[i].Dropped, c.Dropped)
+	}
+	return nil
+}
+
+// keepEarlyLaunch makes a definition literal if more would be inferred from its command than release 0.5.0 did.
+func (def *Definition) keepEarlyLaunch() {
+	spec := def.WithCommand()
+	kind, _ := engine.Find(cmp.Or(spec.Engine, engine.Detect(spec.Command))) // Resolving it reports an unknown one.
+	switch {
+	case def.IsLiteral():
+	case engine.FindContainer(spec.Command) != nil:
+		def.Revision = ""
+	case spec.GPUs == "" && kind.NeedsNoGPU(spec.Command, spec.Env):
+		def.Revision = ""
+		if spec.Engine == "" && kind.IsKnown() { // That much was inferred.
+			wasPrepared := def.IsPrepared()
+			def.Engine = kind.Name
+			if wasPrepared {
+				def.Prepared.For, def.Prepared.Spec.Engine = def.Inputs(), kind.Name
+			}
+		}
+	}
 }
 
 // migrateHistory numbers the revisions of a record of data format 6 or earlier, which has at most two. All that goes

@@ -5,6 +5,9 @@ import (
 	"slices"
 )
 
+// recordFormat is the data format in which a record last changed so that migrate cannot tell by its other keys.
+const recordFormat = 15
+
 // Decode reads a record of any release. The caller decrypts its key.
 func Decode(raw json.RawMessage) (def Model, err error) {
 	if err := json.Unmarshal(raw, &def); err != nil {
@@ -15,13 +18,13 @@ func Decode(raw json.RawMessage) (def Model, err error) {
 		d := &def.History[i].Definition
 		d.ModelSpec.User = d.UserName
 	}
-	if err := migrate(&def, raw); err != nil {
-		return def, err
-	}
 	for _, c := range def.Changes {
 		if c.Dropped != nil {
 			c.Dropped.ModelSpec.User = c.Dropped.UserName
 		}
+	}
+	if err := migrate(&def, raw); err != nil {
+		return def, err
 	}
 	def.Raw = raw
 	return def, nil
@@ -42,6 +45,7 @@ func Encode(def Model) ([]byte, error) {
 			def.Changes[i].Dropped.UserName = c.Dropped.ModelSpec.User
 		}
 	}
+	def.Format = recordFormat
 	def.Key = "" // Only the encrypted key is stored.
 	b, err := json.Marshal(def)
 	const maxBytes = 256 << 10 // The whole record is written with each measurement, so long scripts get a shorter history.

@@ -47,11 +47,8 @@ type Definition struct {
 	UserName string     `json:"user_name,omitempty"` // holds ModelSpec.User, whose JSON key is shadowed by User below
 	User     *work.User `json:"user,omitempty"`      // the account of its engines; nil is the default
 
-	// Revision is a random key of the cached reads of its files. Models stored by early releases have none.
+	// Revision is a random key of the cached reads of its files. See IsLiteral.
 	Revision string `json:"revision,omitempty"`
-	// ReadsWrappers is false if release 0.5.0 or earlier stored the model. Its command is then read as that release did,
-	// so that an upgrade restarts no engine.
-	ReadsWrappers bool `json:"reads_wrappers,omitempty"`
 	// Files tells apart the launches of one command: it changes with the model's own files, and with a restart.
 	Files string `json:"files,omitempty"`
 
@@ -61,6 +58,10 @@ type Definition struct {
 	// StartedLoRA is the settings for adapters with which an engine last started.
 	StartedLoRA engine.LoRA `json:"started_lora,omitzero"`
 }
+
+// IsLiteral reports whether nothing is inferred from the command: not its engine, a container, or that it needs no GPU.
+// Early releases ran models so, and an upgrade must not restart them. A restart or a new command ends it.
+func (def *Definition) IsLiteral() bool { return def.Revision == "" }
 
 // Said returns what the owner said, without the result of a client's dry run of its script.
 func (def *Definition) Said() apitype.ModelSpec {
@@ -76,7 +77,7 @@ func sameRevision(a, b Definition) bool {
 	}
 	// A source's branch may have moved, or its pool may have got its first GPUs.
 	rederived := a.Source != "" && a.IsPrepared() && b.IsPrepared() && slices.ContainsFunc(a.WithCommand().Diff(b.WithCommand()), IsRevised)
-	return !rederived && a.Files == b.Files && a.ReadsWrappers == b.ReadsWrappers && reflect.DeepEqual(a.User, b.User)
+	return !rederived && a.Files == b.Files && a.IsLiteral() == b.IsLiteral() && reflect.DeepEqual(a.User, b.User)
 }
 
 // Revisions returns the history with all its definitions. def may be nil.

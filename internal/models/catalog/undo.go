@@ -69,7 +69,7 @@ func (def *Model) keepDropped(earlier History) {
 
 // sameContent reports whether two definitions differ in nothing that their owner has chosen, as after a restart.
 func sameContent(a, b Definition) bool {
-	a.Files, a.ReadsWrappers = b.Files, b.ReadsWrappers
+	a.Files, a.Revision = b.Files, b.Revision
 	return sameRevision(a, b) && len(a.Stamps.ChangedIn(b.Stamps)) == 0
 }
 

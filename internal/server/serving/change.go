@@ -84,7 +84,7 @@ func (s *Serving) Update(ctx context.Context, name string, u apitype.ModelUpdate
 			return def, err
 		}
 		if changesProgram {
-			def.Revision, def.ReadsWrappers = rand.Text(), true
+			def.Revision = rand.Text()
 		}
 		if err := s.derive(ctx, &def); err != nil {
 			return def, err
@@ -149,7 +149,7 @@ func (s *Serving) Restart(ctx context.Context, name string) error {
 			return *old, noEngine(old.ModelSpec)
 		}
 		def := old.At(old.History.Base())
-		def.Revision, def.ReadsWrappers, def.Files, def.Learned = rand.Text(), true, rand.Text(), nil
+		def.Revision, def.Files, def.Learned = rand.Text(), rand.Text(), nil
 		if err := s.derive(ctx, &def); err != nil {
 			return def, err
 		}

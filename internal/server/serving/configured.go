@@ -267,7 +267,6 @@ func (rl *reloader) readEntry(ctx context.Context, spec apitype.ModelSpec, old *
 	rl.resolver.capture(ctx, &def, stampTimeout)
 	if old != nil { // An entry that has not changed is read as the release that stored it did.
 		same := def
-		same.ReadsWrappers = old.ReadsWrappers
 		if (*rl.problems.Load())[spec.Name] == nil || old.Revision == "" {
 			same.Revision = old.Revision
 		}

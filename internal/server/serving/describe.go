@@ -131,10 +131,7 @@ func (rs *resolver) parseRequest(def catalog.Model, devices int) (work.Request, 
 func (rm *resolvedModel) chooseEngine(def catalog.Model) (err error) {
 	rm.Engine = cmp.Or(def.Engine, engine.Detect(def.Command))
 	rm.EngineAPIKey = def.Key
-	// A model without a revision was stored by a release that did not detect the kind of engine. Its engines may still
-	// be running, so it keeps the generic kind "command".
-	// The same goes for a container that was stored before engines were detected in those.
-	if def.Revision == "" || !def.ReadsWrappers && engine.FindContainer(def.Command) != nil {
+	if def.IsLiteral() {
 		rm.Engine = cmp.Or(def.Engine, "command")
 	}
 	if rm.kind, err = engine.Find(rm.Engine); err != nil {
@@ -229,7 +226,7 @@ func (rs *resolver) sizeForPool(rm resolvedModel, base *resolvedModel, lora engi
 	rm.Fallbacks = rm.learnedMemory.Fallbacks
 	rm.CopyOnceFailure = rm.learnedMemory.CopyOnceFailure
 	// A pod without a GPU lacks the driver's libraries too, with which its engine may be linked.
-	if rm.stored.GPUs == "" && rs.runsDirectlyOnServerHost(rm.Class) && rm.stored.ReadsWrappers && rm.kind.NeedsNoGPU(rm.Command, rm.Env) {
+	if rm.stored.GPUs == "" && rs.runsDirectlyOnServerHost(rm.Class) && !rm.stored.IsLiteral() && rm.kind.NeedsNoGPU(rm.Command, rm.Env) {
 		rm.Class.Request.GPUs = 0
 	}
 	if !rs.spread(&rm) {

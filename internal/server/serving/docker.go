@@ -89,6 +89,6 @@ func (rs *resolver) resolveContainer(resolved *resolvedModel) (work.Container, e
 	}
 
 	call, _ := engine.ScriptCall(resolved.Command)
-	resolved.Wrapped = def.ReadsWrappers && (call != "" || engine.FindContainer(resolved.Command) != nil)
+	resolved.Wrapped = !def.IsLiteral() && (call != "" || engine.FindContainer(resolved.Command) != nil)
 	return container, nil
 }

@@ -67,7 +67,7 @@ func TestFailedChangeOfFormat6KeepsItsFallback(t *testing.T) {
 "previous":{"spec":{"name":"m","command":["good"],"user":"ann"},"id":"a","files":"f","reads_wrappers":true}}`))
 	must(t, err)
 	spec := apitype.ModelSpec{Name: "m", Command: []string{"good"}, User: "ann", TTL: "1h"}
-	unittest.Equal(t, "served", def.Served().Definition, catalog.Definition{ModelSpec: spec, Revision: "a", Files: "f", ReadsWrappers: true})
+	unittest.Equal(t, "served", def.Served().Definition, catalog.Definition{ModelSpec: spec, Revision: "a", Files: "f"})
 	unittest.Equal(t, "failure", def.History.Latest().Failure, "exit 2")
 }
 

@@ -72,7 +72,7 @@ func newStored(spec apitype.ModelSpec, user *work.User, old *catalog.Model) cata
 		user = nil
 	}
 	def := catalog.Model{
-		Definition: catalog.Definition{ModelSpec: spec, ReadsWrappers: true, User: user, Revision: rand.Text()},
+		Definition: catalog.Definition{ModelSpec: spec, User: user, Revision: rand.Text()},
 		Created:    time.Now().UTC().Truncate(time.Second),
 		Key:        rand.Text(),
 	}
