@@ -30,6 +30,7 @@ var rules = []struct {
 	{"schedule-owners", checkScheduleOwners},
 	{"state", checkStateAccess},
 	{"phase", checkPhaseWriters},
+	{"resolved", checkResolved},
 }
 
 // TestModule checks the module against every rule.

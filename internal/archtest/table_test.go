@@ -114,7 +114,7 @@ func layerOf(pkg string) int {
 // isCore reports whether the package decides, and so must be pure.
 func isCore(pkg string) bool {
 	return below(pkg, "core") || below(pkg, "models/schedule") || below(pkg, "models/cost") || pkg == "models/phase" || pkg == "models/control" ||
-		pkg == "models/layout" || pkg == "models/revision" || pkg == "models/selector"
+		pkg == "models/layout" || pkg == "models/revision" || pkg == "models/selector" || pkg == "models/resolve"
 }
 
 // isSuite reports whether the package is made for tests (drivertest, podmantest): never for the product.

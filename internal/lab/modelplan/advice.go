@@ -71,7 +71,7 @@ func (p *planner) advise(needed int) {
 				return meetsGoal(p.simulate(v, gpus))
 			})
 			v.HostMiB = step * int64(least)
-			report("host_memory", v, func(*variant) int { return gpus }, "More RAM would do: with "+gib(v.HostMiB)+" for the models on each host")
+			report("host_memory", v, func(*variant) int { return gpus }, "More RAM would do: with "+cost.GiB(v.HostMiB)+" for the models on each host")
 		}
 		if v = p.vary(nil); v.ReloadPerGiB == 0 {
 			v.ReloadPerGiB = 2 * cost.ReloadPerGiB

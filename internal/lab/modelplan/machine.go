@@ -12,6 +12,7 @@ import (
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/lab/serving"
+	"github.com/gpupool/gpupool/internal/models/cost"
 	"github.com/gpupool/gpupool/internal/site/driver/fake"
 )
 
@@ -46,7 +47,7 @@ func (p *planner) readServer(ctx context.Context) (specs []apitype.ModelSpec, er
 		}
 		models[g.GPU] = g.Model
 		if known, _, _ := serving.FindGPU(g.Model); g.MemoryMiB > 0 && known.MiB != g.MemoryMiB {
-			models[g.GPU] += " " + gib(g.MemoryMiB)
+			models[g.GPU] += " " + cost.GiB(g.MemoryMiB)
 		}
 	}
 	for h, err := range p.Server.Hosts(ctx) {
@@ -87,14 +88,14 @@ func (p *planner) parseMachine() (text string, err error) {
 			return "", fmt.Errorf("--hosts: expected hosts of one kind, with at most 100,000 GPUs, got %s: plan each kind with its own models", p.Hosts)
 		}
 		c.GPU, c.HostGPUs = g, gpus
-		text = fmt.Sprintf("%dx%dx%s (%s a GPU)", p.gpus/gpus, gpus, name, gib(g.MiB))
+		text = fmt.Sprintf("%dx%dx%s (%s a GPU)", p.gpus/gpus, gpus, name, cost.GiB(g.MiB))
 		if !known {
 			text += ", assumed as fast as an L40S,"
 		}
 	}
 	if c.GPU.Unified { // The engines' processes are booked with their GPU memory.
 		c.GPU.MiB = min(c.GPU.MiB, c.HostMiB)
-		return text + " with " + gib(c.GPU.MiB) + " of unified memory, in which no engine sleeps", nil
+		return text + " with " + cost.GiB(c.GPU.MiB) + " of unified memory, in which no engine sleeps", nil
 	}
-	return text + " with " + gib(c.HostMiB) + " of RAM a host", nil
+	return text + " with " + cost.GiB(c.HostMiB) + " of RAM a host", nil
 }

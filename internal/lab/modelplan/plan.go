@@ -12,6 +12,7 @@ import (
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/internal/lab/serving"
 	"github.com/gpupool/gpupool/internal/lab/workload"
+	"github.com/gpupool/gpupool/internal/models/cost"
 	"github.com/gpupool/gpupool/internal/models/slo"
 	"github.com/gpupool/gpupool/internal/server/config"
 )
@@ -146,15 +147,15 @@ func (p *planner) addModel(m serving.Model, adapter bool, cpuMiB int64) {
 	p.Models = append(p.Models, x)
 	if cpuMiB > p.costs.HostMiB {
 		p.lacksRAM = true
-		p.addSummaryf("Model %s does not fit: beside the GPU, its weights need %s of RAM.", m.Name, gib(cpuMiB))
+		p.addSummaryf("Model %s does not fit: beside the GPU, its weights need %s of RAM.", m.Name, cost.GiB(cpuMiB))
 	} else if cpuMiB > 0 && !adapter {
-		p.Log.Notes = append(p.Log.Notes, fmt.Sprintf("Model %s also needs %s of RAM for weights on the CPU, which is assumed to read 50 GiB/s.", m.Name, gib(cpuMiB)))
+		p.Log.Notes = append(p.Log.Notes, fmt.Sprintf("Model %s also needs %s of RAM for weights on the CPU, which is assumed to read 50 GiB/s.", m.Name, cost.GiB(cpuMiB)))
 	}
 	if !adapter && !p.fitsHost(m) {
 		p.tooLarge = true
 		p.addSummaryf("Model %s does not fit: it needs %d x %s of GPU memory, and a host has %d x %s. "+
 			"Change its tensor-parallel size, context length or memory flags, quantise it, or use larger GPUs.",
-			m.Name, x.GPUs, gib(memory.BaseMiB()+memory.RequiredKVMiB()), p.costs.HostGPUs, gib(p.costs.GPU.MiB))
+			m.Name, x.GPUs, cost.GiB(memory.BaseMiB()+memory.RequiredKVMiB()), p.costs.HostGPUs, cost.GiB(p.costs.GPU.MiB))
 	}
 }
 

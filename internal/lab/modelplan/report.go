@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/gpupool/gpupool/internal/lab/htmlreport"
+	"github.com/gpupool/gpupool/internal/models/cost"
 	"github.com/gpupool/gpupool/internal/models/slo"
 	"github.com/gpupool/gpupool/internal/site/hostmem"
 )
@@ -15,8 +16,6 @@ This is a simulation with the real scheduler, and has not been checked on a real
 The server is already running: an hour of warm-up, which repeats the start of the log, does not count.
 Every request streams and computes its whole prompt, so agents and long conversations will do better. Fine-tunes do not share engines.
 Static placement keeps every model awake, packed as tightly as memory and load allow, whatever its memory flags. Dedicated placement gives each copy its own GPUs. Both run the copies that the load needs, however many a model may have.`
-
-func gib(mib int64) string { return fmt.Sprintf("%.1f GiB", float64(mib)/1024) }
 
 func (p *Plan) addSummaryf(format string, args ...any) {
 	p.Summary = append(p.Summary, fmt.Sprintf(format, args...))
@@ -53,7 +52,7 @@ func (p *planner) summarize() {
 	p.HostMiB = hostmem.LimitFor(score.HostMiB)
 	if !p.costs.GPU.Unified {
 		p.addSummaryf("Host memory needed: %s on the fullest host; %s in all keeps every model in RAM. "+
-			"Both include the margin that stays free under a memory limit.", gib(p.HostMiB), gib(hostmem.LimitFor(p.asleepMiB)))
+			"Both include the margin that stays free under a memory limit.", cost.GiB(p.HostMiB), cost.GiB(hostmem.LimitFor(p.asleepMiB)))
 	}
 	var poorlyServed []string
 	for i, m := range p.Models {
@@ -90,7 +89,7 @@ func (p *Plan) Page(wide bool) htmlreport.Page {
 
 	models := htmlreport.Section{Title: "With gpupool", Head: append([]string{"model", "weights", "gpus", "requests"}, slo.Columns()...)}
 	for _, m := range p.Models {
-		models.AddTextRow(append([]string{m.Name, gib(m.WeightsMiB), fmt.Sprint(m.GPUs), fmt.Sprint(m.Requests)},
+		models.AddTextRow(append([]string{m.Name, cost.GiB(m.WeightsMiB), fmt.Sprint(m.GPUs), fmt.Sprint(m.Requests)},
 			m.Cells()...)...)
 	}
 	page.Sections = []htmlreport.Section{placements, models}

@@ -62,11 +62,11 @@ func TestAutoscalerForEachModelScalesToZero(t *testing.T) {
 func TestWorstKindSeparatesQuietFromBusy(t *testing.T) {
 	t.Parallel()
 	traffic, c, _ := h100(2, 950, Group{1, "8b", "share", 3, 1}, Group{1, "8b", "share", 0.05, 1}).Generate(1, 5*time.Minute)
-	traffic.Models[1].ttft = time.Nanosecond
+	traffic.Models[1].TTFT = time.Nanosecond
 	s := Static(traffic, 2, c, Objectives{TTFT: time.Minute, ITL: time.Second})
 	unittest.Equal(t, "the mean is good, and the worst kind", []any{s.ClientSLO.Good > 0.95, s.WorstKind, s.WorstKindGood}, []any{true, "quiet 8b:share", 0.0})
 
-	traffic.Models[1].Name, traffic.Models[0].ttft = "other", time.Nanosecond
+	traffic.Models[1].Name, traffic.Models[0].TTFT = "other", time.Nanosecond
 	s = Static(traffic, 2, c, Objectives{TTFT: time.Minute, ITL: time.Second, KindGoal: 0.9})
 	unittest.Equal(t, "a run that fails a kind ends early", []any{s.EndedEarly, s.Requests < len(traffic.Requests)/5}, []any{true, true})
 }

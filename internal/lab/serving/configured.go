@@ -8,7 +8,6 @@ import (
 	"path/filepath"
 	"regexp"
 	"strings"
-	"time"
 
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/work"
@@ -17,6 +16,7 @@ import (
 	"github.com/gpupool/gpupool/internal/models/hub"
 	"github.com/gpupool/gpupool/internal/models/modelfile"
 	"github.com/gpupool/gpupool/internal/models/prepare"
+	"github.com/gpupool/gpupool/internal/models/resolve"
 	"github.com/gpupool/gpupool/internal/models/shorten"
 	"github.com/gpupool/gpupool/internal/models/sizing"
 )
@@ -46,38 +46,30 @@ func modelFromFiles(spec apitype.ModelSpec, files modelfile.Info, c ClusterConfi
 			return m, 0, err
 		}
 		spec = job.Spec
+		spec.Source, spec.SourcePath = "", "" // Its command now stands for them.
 	}
-	size, _ := work.ParseGPUs(spec.GPUs) // It is zero if none is declared.
-	in := sizing.Input{Files: files, GPUs: size.GPUs, Parallel: spec.Parallel}
-	in.Kind, _ = engine.Find(cmp.Or(spec.Engine, engine.Detect(spec.Command)))
-	in.Options = in.Kind.Options(spec.Command, spec.Env)
-	if spec.FP8 {
-		in.Options.WeightBits = 8
+	rm, err := g.resolve(spec, files)
+	if err != nil {
+		return m, 0, err
 	}
-
+	in, memory := rm.Sizing(), rm.Scheduling.Memory
 	if in.Kind.GGUF && !g.Unified {
 		cpuMiB = fitWithCPU(&in, g, spec.Command)
+		declared := memory
+		memory = in.Estimate(g.MiB)
+		memory.DeclaredShare, memory.DeclaredLimitMiB = declared.DeclaredShare, declared.DeclaredLimitMiB
 	}
-	m = definitionOf(in).model(in, g)
+	m = definitionOf(in).model(in, memory, g)
+	m.Model, m.Memory = rm.Scheduling.Model, memory
+	m.Launch, m.Family = "", "" // A simulated engine reports no launch, and the plan does not count on shared engines.
 	m.addCPUTimes(float64(cpuMiB)/1024, in.Files, g)
-	m.MinReplicas, m.MaxReplicas = spec.MinCopies, spec.MaxCopies()
-	m.Pinned = spec.Pinned
 	m.ContextTokens = cmp.Or(max(in.Options.ContextTokens, 0), in.Files.ContextTokens)
 	m.Engine = &shorten.Model{
 		Name: spec.Name, Command: spec.Command, Env: spec.Env, Sizing: in, DeviceMiB: g.MiB,
 		Context: cmp.Or(in.Kind.FixedContext(in.Options), m.ContextTokens),
 	}
-	m.slots = cmp.Or(spec.Parallel, m.MaxBatch)
-	m.ttft, m.itl, _ = spec.Objectives()
-	m.timeouts, _ = spec.Timeouts()
-	if spec.GPUs != "" {
-		// Milli is a fractional request in thousandths of a GPU. Any other declared size has a share of 1.
-		m.Memory.DeclaredShare = cmp.Or(float64(size.Milli)/1000, 1)
-		m.Memory.DeclaredLimitMiB = size.GPUMemMiB
-	}
-	if in.Kind.QuickStart { // The engine compiles nothing, so a start takes little more than reading the weights.
-		m.times = new(m.Memory.ExpectedTimes())
-		m.times.Start = m.times.Reload + time.Second
+	if in.Kind.QuickStart {
+		m.times = new(resolve.ExpectedTimes(in.Kind, m.Memory))
 	}
 	if g.Unified {
 		m.setBase(m.Memory.BaseMiB() + m.Memory.ProcessMiB())

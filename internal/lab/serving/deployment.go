@@ -64,13 +64,13 @@ func (d Definition) SizeFor(g GPU, gpus int) Model {
 			break
 		}
 	}
-	in.Options = in.Kind.Options(in.Kind.ServeCommand(recipe), nil)
-	return d.model(in, g)
+	rm := g.resolveVLLM(recipe, in.Files)
+	return d.model(rm.Sizing(), rm.Scheduling.Memory, g)
 }
 
-// model sizes an engine, and derives its step times.
-func (d Definition) model(in sizing.Input, g GPU) Model {
-	m := Model{Memory: in.Estimate(g.MiB), MaxBatch: in.Options.MaxConcurrency}
+// model derives the step times of an engine.
+func (d Definition) model(in sizing.Input, memory cost.Model, g GPU) Model {
+	m := Model{Memory: memory, MaxBatch: in.Options.MaxConcurrency}
 	if in.Kind.KVSetup != nil {
 		// For vLLM, InFlightTokens is the tokens of two batches, and a prefill chunk is one batch.
 		m.chunk = in.Kind.KVSetup(in.Options, g.MiB).InFlightTokens / 2

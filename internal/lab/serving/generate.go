@@ -111,7 +111,7 @@ func (e *simEngine) hasSlot(req *request) bool {
 			adapters = append(adapters, x.Model)
 		}
 	}
-	return len(e.running) < cmp.Or(e.spec.slots, maxSeqs) && len(adapters) <= cost.AdapterSlots
+	return len(e.running) < cmp.Or(e.spec.Parallel, maxSeqs) && len(adapters) <= cost.AdapterSlots
 }
 
 // shareCompute slows an engine and its neighbours, each by the number of working engines on its busiest GPU.

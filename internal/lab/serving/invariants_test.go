@@ -153,7 +153,7 @@ func TestInvariantsWithTTLsAndMinimumCopies(t *testing.T) {
 		d := drawDays(rng, seed)
 		d.traffic.Requests = d.traffic.Requests[:min(len(d.traffic.Requests), 500)]
 		for i := range d.traffic.Models {
-			d.traffic.Models[i].timeouts.TTL = oneOf(rng, 0, 5*time.Minute, time.Hour)
+			d.traffic.Models[i].TTL = oneOf(rng, 0, 5*time.Minute, time.Hour)
 		}
 		if m := &d.traffic.Models[0]; seed%2 == 0 {
 			m.MinReplicas, m.MaxReplicas = min(1+rng.IntN(2), d.gpus/m.devices()), 2

@@ -10,7 +10,6 @@ import (
 	"github.com/gpupool/gpupool/internal/lab/workload"
 	"github.com/gpupool/gpupool/internal/models/engine"
 	"github.com/gpupool/gpupool/internal/models/modelfile"
-	"github.com/gpupool/gpupool/internal/models/sizing"
 )
 
 //go:embed office.json
@@ -79,15 +78,14 @@ func (o office) generate(seed uint64) (*Traffic, ClusterConfig, error) {
 	t := &Traffic{From: leadIn, Timeout: ClientTimeout}
 	for key := range strings.FieldsSeq(o.models) {
 		shape := shapes[key]
-		in := sizing.Input{Files: modelfile.Describe(map[string]any{
+		files := modelfile.Describe(map[string]any{
 			"head_dim": 128., "num_attention_heads": 32., "num_key_value_heads": 8., // That is 4 KiB of KV cache a layer.
 			"num_hidden_layers": shape.KVKiB / 4, "max_position_embeddings": o.contextTokens,
 			"num_experts": 128 * min(shape.ActiveExperts, 1), "num_experts_per_tok": shape.ActiveExperts,
-		})}
-		in.Files.WeightsMiB, in.Files.Quantized, in.Files.EightBit = int64(shape.GiB*1024), shape.Bits > 0, shape.Bits == 8
-		in.Kind, _ = engine.Find("vllm") // It is built in.
-		in.Options = in.Kind.Options(in.Kind.ServeCommand(engine.Recipe{Program: "vllm", Path: "model", GPUs: max(shape.GPUs, 1)}), nil)
-		m := definitionOf(in).model(in, c.GPU)
+		})
+		files.WeightsMiB, files.Quantized, files.EightBit = int64(shape.GiB*1024), shape.Bits > 0, shape.Bits == 8
+		rm := c.GPU.resolveVLLM(engine.Recipe{Program: "vllm", Path: "model", GPUs: max(shape.GPUs, 1)}, files)
+		m := definitionOf(rm.Sizing()).model(rm.Sizing(), rm.Scheduling.Memory, c.GPU)
 		m.Name = key
 		t.Models = append(t.Models, m)
 	}

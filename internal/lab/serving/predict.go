@@ -19,8 +19,8 @@ func MeasuredModel(name string, o Objectives, prefill time.Duration, promptToken
 	const batchCost = 0.01 // fraction of a step that each extra request adds, as in Aegaeon's profiles
 	return Model{
 		Name:    name,
-		ttft:    o.TTFT,
-		itl:     o.ITL,
+		TTFT:    o.TTFT,
+		ITL:     o.ITL,
 		Prefill: latencyFit{perToken: prefill.Seconds() / float64(promptTokens)},
 		Decode:  latencyFit{base: max(step.Seconds(), 1e-6) * (1 - batchCost), perRequest: step.Seconds() * batchCost},
 	}

@@ -116,7 +116,7 @@ func (s SelectorScenario) run(rule string, seed uint64) (SelectorScore, error) {
 // useLlamaCpp gives a model an engine that cannot sleep, but starts as fast as it reads its weights.
 func (m *Model) useLlamaCpp() {
 	m.Memory.CanSleep, m.Memory.CanRestOnDisk, m.Memory.CanOffloadKV, m.Memory.Python = false, false, false, false
-	m.Memory.OverheadMiB, m.Memory.MaxTokens, m.slots = 1024, 4*m.Memory.ContextTokens, 4
+	m.Memory.OverheadMiB, m.Memory.MaxTokens, m.Parallel = 1024, 4*m.Memory.ContextTokens, 4
 	m.times = new(m.Memory.ExpectedTimes())
 	m.times.Start = m.times.Reload + time.Second
 }

@@ -110,21 +110,21 @@ func (d *settingsDraw) drawFlags(rng *rand.Rand, i int) {
 		m.MinReplicas = min(oneOf(rng, 1, 2), m.MaxReplicas)
 	}
 	if has("ttl", 6) {
-		m.timeouts.TTL = oneOf(rng, time.Minute, 5*time.Minute)
+		m.TTL = oneOf(rng, time.Minute, 5*time.Minute)
 	}
 	if has("wait-timeout", 8) {
-		m.timeouts.Wait = oneOf(rng, time.Minute, 8*time.Minute)
+		m.QueueTimeout = oneOf(rng, time.Minute, 8*time.Minute)
 	}
 	if has("start-timeout", 8) {
-		m.timeouts.Start = 10 * time.Minute
+		m.StartTimeout = 10 * time.Minute
 	}
 	if has("slo", 8) {
-		m.ttft = oneOf(rng, 3*time.Second, 30*time.Second)
-		m.itl = oneOf(rng, 50*time.Millisecond, 200*time.Millisecond)
+		m.TTFT = oneOf(rng, 3*time.Second, 30*time.Second)
+		m.ITL = oneOf(rng, 50*time.Millisecond, 200*time.Millisecond)
 	}
 	if has("parallel", 6) {
-		m.slots = oneOf(rng, 4, 16, 64)
-		m.Memory.Parallel = m.slots
+		m.Parallel = oneOf(rng, 4, 16, 64)
+		m.Memory.Parallel = m.Parallel
 	}
 	if has("unloads", 8) {
 		drawn.unloads = []string{engineName((i + 1) % len(d.models))}
@@ -144,7 +144,6 @@ func (d *settingsDraw) drawFlags(rng *rand.Rand, i int) {
 func (d *settingsDraw) catalogueAt(at time.Duration, all []event.Model) (present []event.Model) {
 	for i, m := range all {
 		m.Unloads = d.models[i].unloads
-		m.StartTimeout = d.traffic.Models[i].timeouts.Start
 		if at < d.models[i].pinnedAt {
 			m.Pinned, m.MinReplicas = false, 0
 		}

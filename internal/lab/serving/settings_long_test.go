@@ -80,7 +80,7 @@ func (r *settingsRun) noteArrival(req *request) {
 		for _, x := range held {
 			tokens += x.Prompt + x.generated
 		}
-		return 2*len(held) >= cmp.Or(e.spec.slots, maxSeqs) || 2*tokens >= e.cache.tokens
+		return 2*len(held) >= cmp.Or(e.spec.Parallel, maxSeqs) || 2*tokens >= e.cache.tokens
 	})
 }
 

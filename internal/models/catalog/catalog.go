@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/client/apitype"
-	"github.com/gpupool/gpupool/internal/models/endpoint"
+	"github.com/gpupool/gpupool/internal/models/cachescope"
 )
 
 // Model is a model as it is stored in the journal. The JSON keys are persisted; do not rename them.
@@ -30,7 +30,7 @@ type Model struct {
 	Key        string    `json:"key,omitempty"`        // SealedKey decrypted; save omits it, but old records have it
 	FromConfig bool      `json:"fixed,omitempty"`      // defined in the configuration file
 
-	Scopes endpoint.Scopes `json:"scopes,omitzero"` // kept only for engines that ignore a cache salt
+	Scopes cachescope.Record `json:"scopes,omitzero"` // kept only for engines that ignore a cache salt
 
 	LogFrom []LogOffset `json:"log_from,omitempty"` // earlier lines under its name are those of a removed model
 

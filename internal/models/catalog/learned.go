@@ -5,13 +5,35 @@ import (
 	"reflect"
 
 	"github.com/gpupool/gpupool/internal/models/cost"
-	"github.com/gpupool/gpupool/internal/models/endpoint"
+	"github.com/gpupool/gpupool/internal/models/engine"
+	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 )
+
+// LearnedMemory holds what was learned from a model's engines. Memory figures are for each GPU. Zero means unknown.
+type LearnedMemory struct {
+	MeasuredMiB    int64 `json:"measured_mib,omitempty"`  // in use while awake, without the KV cache that gpupool set
+	MinKVMiB       int64 `json:"min_kv_mib,omitempty"`    // the engine refused to start with a smaller KV cache
+	MaxKVMiB       int64 `json:"max_kv_mib,omitempty"`    // it ran out of memory with a larger KV cache
+	OOMDeviceMiB   int64 `json:"too_small_mib,omitempty"` // it ran out of memory on a GPU or slice of this size, whatever was tried
+	ContextLimit   int   `json:"context_limit,omitempty"` // see cost.Model
+	KVDemandTokens int   `json:"busy_tokens,omitempty"`   // KV cache demand of its requests and their conversation histories
+
+	CannotSleep string `json:"cannot_sleep,omitempty"` // see protocol.Status
+
+	CannotRestOnDisk string `json:"cannot_rest_on_disk,omitempty"` // see protocol.Status
+	CopyOnceFailure  string `json:"copy_once_failure,omitempty"`   // likewise
+
+	PauseChecks protocol.PauseChecks `json:"pause_checks,omitempty"`
+	Fallbacks   engine.Fallbacks     `json:"fallbacks,omitempty"`
+
+	Route         string `json:"route,omitempty"`          // see protocol.ProbeResult
+	ContextTokens int    `json:"context_tokens,omitempty"` // likewise
+}
 
 // Learned is the stored form of the memory figures that a model's engines have reported.
 type Learned struct {
-	endpoint.LearnedMemory
-	SettingsDigest string `json:"for"` // the figures are valid only for this endpoint.Model.Launch
+	LearnedMemory
+	SettingsDigest string `json:"for"` // the figures are valid only for this launch ID
 }
 
 // Merge returns the figures updated with a newer report. It ignores small changes, because measurements vary slightly

@@ -23,7 +23,7 @@ const (
 )
 
 // liveFields are the fields of apitype.ModelSpec that apply at once, to the engines of every revision. Any other field
-// may change endpoint.Model.LaunchID, or belongs with the command.
+// may change the launch ID, or belongs with the command.
 var liveFields = []string{
 	"aliases", "pinned", "copies", "min_copies", "tenants", "first_token", "next_token", "ttl", "start_timeout", "wait_timeout",
 	"stall_timeout", "unlisted", "context_length", "strip_params", "set_params", "presets", "unloads",

@@ -7,21 +7,19 @@ import (
 	"strings"
 
 	"github.com/agnivade/levenshtein"
+
+	"github.com/gpupool/gpupool/internal/models/resolve"
 )
 
 // Catalogue is an immutable set of models.
 type Catalogue struct {
-	All           []*Model // sorted by name
-	byNameOrAlias map[string]*Model
+	All           []*resolve.Model // sorted by name
+	byNameOrAlias map[string]*resolve.Model
 }
 
-// newCatalogue indexes the models. It keeps pointers into all, which the caller must not modify afterwards.
-func newCatalogue(all []Model) *Catalogue {
-	c := &Catalogue{byNameOrAlias: make(map[string]*Model, len(all))}
-	for i := range all {
-		c.All = append(c.All, &all[i])
-	}
-	slices.SortFunc(c.All, func(a, b *Model) int { return cmp.Compare(a.Name, b.Name) })
+func newCatalogue(all []*resolve.Model) *Catalogue {
+	c := &Catalogue{All: slices.Clone(all), byNameOrAlias: make(map[string]*resolve.Model, len(all))}
+	slices.SortFunc(c.All, func(a, b *resolve.Model) int { return cmp.Compare(a.Name, b.Name) })
 	for _, m := range c.All {
 		for _, alias := range m.Aliases {
 			c.byNameOrAlias[alias] = m
@@ -30,50 +28,35 @@ func newCatalogue(all []Model) *Catalogue {
 	for _, m := range c.All { // A name wins over another model's alias.
 		c.byNameOrAlias[m.Name] = m
 	}
-	for i, m := range c.All {
-		if m.IsSelector() { // The caller's model may be in an earlier catalogue too.
-			c.All[i] = c.withTargets(*m)
-		}
-	}
 	return c
 }
 
-// withTargets returns a selector that is linked to its targets, and indexes it in place of the original.
-func (c *Catalogue) withTargets(m Model) *Model {
-	for _, name := range m.Targets {
-		if target := c.FindTarget(name, ""); target != nil {
-			m.targets = append(m.targets, target)
-		}
-	}
-	for _, name := range append([]string{m.Name}, m.Aliases...) {
-		if c.byNameOrAlias[name].Name == m.Name {
-			c.byNameOrAlias[name] = &m
-		}
-	}
-	return &m
+// Allows reports whether a tenant may use a model, and for a selector also one of its targets. The tenant "" may use all.
+func (c *Catalogue) Allows(m *resolve.Model, tenant string) bool {
+	return m.AllowsTenant(tenant) && (tenant == "" || !m.IsSelector() || c.FirstTarget(m, tenant).Model != nil)
 }
 
 // IsLoaded reports whether the model definitions are known yet. It says nothing about weights on GPUs.
 func (c *Catalogue) IsLoaded() bool { return c.byNameOrAlias != nil }
 
 // Find returns the model with a name or alias if the tenant may use it, or nil.
-func (c *Catalogue) Find(name, tenant string) *Model {
-	if m := c.byNameOrAlias[name]; m != nil && m.AllowsTenant(tenant) {
+func (c *Catalogue) Find(name, tenant string) *resolve.Model {
+	if m := c.byNameOrAlias[name]; m != nil && c.Allows(m, tenant) {
 		return m
 	}
 	return nil
 }
 
 // FindTarget is Find for the target of a selector, which is never another selector.
-func (c *Catalogue) FindTarget(name, tenant string) *Model {
-	if m := c.Find(name, tenant); m != nil && !m.IsSelector() {
+func (c *Catalogue) FindTarget(name, tenant string) *resolve.Model {
+	if m := c.byNameOrAlias[name]; m != nil && !m.IsSelector() && m.AllowsTenant(tenant) {
 		return m
 	}
 	return nil
 }
 
 // FirstTarget returns the best of a selector's targets that the tenant may use, or the zero value.
-func (c *Catalogue) FirstTarget(selector *Model, tenant string) Target {
+func (c *Catalogue) FirstTarget(selector *resolve.Model, tenant string) Target {
 	for _, name := range selector.Targets {
 		if m := c.FindTarget(name, tenant); m != nil {
 			return Target{name, m}
@@ -87,7 +70,7 @@ func (c *Catalogue) SimilarNames(name, tenant string) []string {
 	distances := map[string]int{}
 	lower := strings.ToLower(name)
 	for known, m := range c.byNameOrAlias { // map order is irrelevant: sorted below
-		if !m.AllowsTenant(tenant) {
+		if !c.Allows(m, tenant) {
 			continue
 		}
 		distance := levenshtein.ComputeDistance(lower, strings.ToLower(known))

@@ -17,8 +17,10 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/models/catalog"
 	"github.com/gpupool/gpupool/internal/models/control"
 	"github.com/gpupool/gpupool/internal/models/phase"
+	"github.com/gpupool/gpupool/internal/models/resolve"
 	"github.com/gpupool/gpupool/internal/models/schedule"
 	"github.com/gpupool/gpupool/internal/models/schedule/event"
 	"github.com/gpupool/gpupool/internal/models/selector"
@@ -86,6 +88,10 @@ type Options struct {
 	// OnTransition and OnTried pass on the scheduler's commands. They must not block, and may be nil.
 	OnTransition func(event.Transition)
 	OnTried      func(event.RevisionTried)
+	// OnLearned is called with what was measured from a model's engines. It must not block, and may be nil.
+	OnLearned func(*resolve.Model, catalog.LearnedMemory)
+	// ReadSecrets returns the present values of secrets, as VARIABLE=VALUE. It is called only for a model that names some.
+	ReadSecrets func(names []string) ([]string, error)
 	// Resizer, Sharing and Autoscaled are those of control.Controller.
 	Resizer    control.Resizer
 	Sharing    control.Sharing
@@ -104,12 +110,12 @@ type Endpoint struct {
 	holds       holds
 
 	// Only the loop goroutine accesses the remaining fields.
-	ctx              context.Context          // of Run
-	models           map[string]*Model        // base models (no adapters) by name; nil until the first ReplaceModels
-	failureByModel   map[string]string        // the last failure of each model, until it runs again
-	noGPUFor         map[string]time.Duration // by class; see refuseWithoutGPUs
-	answers          map[string]answers       // by model
-	loading          map[string]bool          // models for which Load is under way
+	ctx              context.Context           // of Run
+	models           map[string]*resolve.Model // base models (no adapters) by name; nil until the first ReplaceModels
+	failureByModel   map[string]string         // the last failure of each model, until it runs again
+	noGPUFor         map[string]time.Duration  // by class; see refuseWithoutGPUs
+	answers          map[string]answers        // by model
+	loading          map[string]bool           // models for which Load is under way
 	workers          map[work.TaskID]*workerLink
 	fresh            map[work.TaskID]bool // workers that started under this endpoint
 	dirty            map[*workerLink]bool // workers whose desired state must be sent again
@@ -124,9 +130,9 @@ type Endpoint struct {
 	wishes           selector.Wishes
 
 	// By the name of a class.
-	classes         map[string]*Model   // one representative model
-	fallbackClasses map[string][]string // other classes whose workers can run its models
-	lastRefusal     map[string]string   // of a worker by the pool, which has been logged
+	classes         map[string]*resolve.Model // one representative model
+	fallbackClasses map[string][]string       // other classes whose workers can run its models
+	lastRefusal     map[string]string         // of a worker by the pool, which has been logged
 	forecasts       map[string]forecast
 }
 
@@ -252,7 +258,7 @@ func (e *Endpoint) runInLoopAndWait(f func()) {
 }
 
 // ReplaceModels replaces the set of models. Calls must not overlap.
-func (e *Endpoint) ReplaceModels(all []Model) {
+func (e *Endpoint) ReplaceModels(all []*resolve.Model) {
 	c := newCatalogue(all)
 	before := e.Catalogue()
 	// Publish the catalogue only after the update below is queued, so that the loop knows a model before its first
@@ -263,7 +269,7 @@ func (e *Endpoint) ReplaceModels(all []Model) {
 		maps.DeleteFunc(e.failureByModel, func(name, _ string) bool {
 			m, previous := c.byNameOrAlias[name], before.byNameOrAlias[name]
 			return m == nil || previous == nil ||
-				previous.Launch != m.Launch ||
+				previous.Launching.Launch != m.Launching.Launch ||
 				previous.AsAdapter() != m.AsAdapter()
 		})
 		maps.DeleteFunc(e.answers, func(name string, _ answers) bool { return c.byNameOrAlias[name] == nil })
@@ -276,12 +282,12 @@ func (e *Endpoint) ReplaceModels(all []Model) {
 }
 
 // setModels gives the scheduler the base models, leaving out LoRA adapters and selectors.
-func (e *Endpoint) setModels(all []*Model) {
-	all = slices.DeleteFunc(slices.Clone(all), func(m *Model) bool { return m.Base != "" || m.Unprepared || m.IsSelector() })
-	e.models, e.classes = map[string]*Model{}, map[string]*Model{}
+func (e *Endpoint) setModels(all []*resolve.Model) {
+	all = slices.DeleteFunc(slices.Clone(all), func(m *resolve.Model) bool { return m.Base != "" || m.Unprepared || m.IsSelector() })
+	e.models, e.classes = map[string]*resolve.Model{}, map[string]*resolve.Model{}
 	for _, m := range all {
 		e.models[m.Name] = m
-		e.classes[m.Class.String()] = m
+		e.classes[m.Scheduling.Class.Name] = m
 	}
 
 	changed := e.describeModels()
@@ -345,7 +351,7 @@ func (e *Endpoint) stepAt(at work.Time, ev event.Event) {
 			if t := e.tickets[c.Request]; t != nil {
 				delete(e.tickets, c.Request)
 				if c.Reason.Code == work.CodeQueueFull && !e.Scheduler.JobsInTheWay(t.arrival.Model).Blocked {
-					class := t.Model.Class.String()
+					class := t.Model.Scheduling.Class.Name
 					// Without an engine, the client should retry when the next worker is expected to start.
 					// An existing engine would have capacity long before that.
 					if !e.hasEngine(t.arrival.Model) {

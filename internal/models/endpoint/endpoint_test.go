@@ -13,9 +13,12 @@ import (
 
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/models/catalog"
 	"github.com/gpupool/gpupool/internal/models/cost"
 	"github.com/gpupool/gpupool/internal/models/engine"
 	"github.com/gpupool/gpupool/internal/models/phase"
+	"github.com/gpupool/gpupool/internal/models/resolve"
+	"github.com/gpupool/gpupool/internal/models/resolve/resolvetest"
 	"github.com/gpupool/gpupool/internal/models/schedule"
 	"github.com/gpupool/gpupool/internal/models/schedule/event"
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
@@ -31,11 +34,11 @@ type fixture struct {
 	want  protocol.DesiredState
 }
 
-func testModel(name string) Model {
-	return Model{ModelSpec: apitype.ModelSpec{Name: name, Command: []string{"serve", name}}, EngineAPIKey: "key of " + name}
+func testModel(name string) resolve.Model {
+	return resolve.Model{ModelSpec: apitype.ModelSpec{Name: name, Command: []string{"serve", name}}, Launching: resolve.Launching{APIKey: "key of " + name}}
 }
 
-func newFixture(t *testing.T, models ...Model) *fixture {
+func newFixture(t *testing.T, models ...resolve.Model) *fixture {
 	f := &fixture{t: t, input: make(chan string, 1000)}
 	f.pool = &scriptedPool{changed: make(chan struct{}), onSubmit: func(task *Task) error {
 		task.Running = true
@@ -46,7 +49,7 @@ func newFixture(t *testing.T, models ...Model) *fixture {
 		Pool: f.pool, Programs: singleWorker{written: f.input}, Scheduler: schedule.New(schedule.Config{NoPrewarm: true, Autoscaled: true}), Log: slog.New(slog.DiscardHandler),
 	})
 	go f.Run(t.Context())
-	f.ReplaceModels(models)
+	f.ReplaceModels(resolvetest.Complete(models...))
 	synctest.Wait()
 	return f
 }
@@ -118,9 +121,10 @@ func (f *fixture) status(model string) apitype.Model {
 func TestColdStartAndUnload(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, lessons, reports := testModel("m"), 0, 0
-		m.OnMemoryLearned = func(LearnedMemory) { lessons++ }
-		m.ReadSecrets = func([]string) ([]string, error) { return []string{"TOKEN=x"}, nil }
+		m.Secrets = []string{"TOKEN"}
 		f := newFixture(t, m, testModel("other"))
+		f.ReadSecrets = func([]string) ([]string, error) { return []string{"TOKEN=x"}, nil }
+		f.OnLearned = func(*resolve.Model, catalog.LearnedMemory) { lessons++ }
 		f.OnReport = func(Task, []protocol.Status) { reports++ }
 		ticket := f.request("m")
 		unittest.Equal(t, "before the first report", f.status("m").Reason, "waiting for GPU memory")
@@ -194,15 +198,16 @@ func TestAdoptedEngineKeepsKeyOfItsFirstModel(t *testing.T) {
 
 func TestRunCommandsBecomeDesiredState(t *testing.T) {
 	next := testModel("next")
-	next.Weights = "/next"
-	next.Memory = cost.Model{KVBytesPerToken: 1 << 20, ContextTokens: 100, AutoContext: true}
-	l := &workerLink{e: &Endpoint{models: map[string]*Model{"m": new(testModel("m")), "next": &next}}, slots: map[string]*engineSlot{}}
+	next.Launching.WeightsDir = "/next"
+	next.Scheduling.Memory = cost.Model{KVBytesPerToken: 1 << 20, ContextTokens: 100, AutoContext: true}
+	all := resolvetest.Complete(testModel("m"), next)
+	l := &workerLink{e: &Endpoint{models: map[string]*resolve.Model{"m": all[0], "next": all[1]}}, slots: map[string]*engineSlot{}}
 	l.Devices = []string{"a", "b"}
 	l.report = protocol.Report{ProtocolVersion: protocol.Version, GPUMiB: 500}
 	l.applyCommand(event.SetEngineState{EngineName: "m", State: phase.Awake})
 	l.applyCommand(event.SetEngineState{EngineName: "next", State: phase.Awake, ReloadFrom: "m", FirstDevice: 1, DeviceCount: 1, KVMiB: 200})
 	unittest.Equal(t, "reload", l.slots["next"].Engine, protocol.Engine{
-		ReplicaName: "next", Command: next.Command, State: phase.Awake, ReloadFrom: "m", Weights: "/next", APIKey: "key of m",
+		ReplicaName: "next", Kind: "command", Command: next.Command, State: phase.Awake, ReloadFrom: "m", Weights: "/next", APIKey: "key of m",
 		KVMiB: 200, KVTokens: 200, Placement: protocol.Placement{FirstDevice: 1, DeviceCount: 1},
 	})
 	l.applyCommand(event.SetEngineState{EngineName: "next", State: phase.Awake, KVMiB: 50})
@@ -213,8 +218,8 @@ func TestStartFailuresReachTheClient(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		secret := testModel("secret")
 		secret.Secrets = []string{"TOKEN"}
-		secret.ReadSecrets = func([]string) ([]string, error) { return nil, errors.New("TOKEN is not set") }
 		f := newFixture(t, testModel("m"), secret)
+		f.ReadSecrets = func([]string) ([]string, error) { return nil, errors.New("TOKEN is not set") }
 		unittest.Contains(t, "missing secret", outcome(f.request("secret")), "cannot start: TOKEN is not set")
 
 		f.pool.onSubmit = func(*Task) error { return work.OverLimitf("over quota") }
@@ -236,7 +241,7 @@ func TestStartFailuresReachTheClient(t *testing.T) {
 
 func TestAdapterIsLoadedBeforeItsRequest(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		adapter := Model{ModelSpec: apitype.ModelSpec{Name: "a", Base: "m", Adapter: "/a"}, AdapterID: "id"}
+		adapter := resolve.Model{ModelSpec: apitype.ModelSpec{Name: "a", Base: "m", Adapter: "/a"}, AdapterID: "id"}
 		f := newFixture(t, testModel("m"), adapter)
 		f.serveOne()
 		ticket := f.request("a")
@@ -292,7 +297,7 @@ func TestSilenceIsReportedToTheWorker(t *testing.T) {
 func TestNearNames(t *testing.T) {
 	private := testModel("qwen2")
 	private.Tenants = []string{"other"}
-	c := newCatalogue([]Model{testModel("qwan"), testModel("Qwen3-8B-Instruct"), testModel("mistral"), private})
+	c := newCatalogue(resolvetest.Complete(testModel("qwan"), testModel("Qwen3-8B-Instruct"), testModel("mistral"), private))
 	unittest.Equal(t, "suggestions", c.SimilarNames("qwen", "team"), []string{"qwan", "Qwen3-8B-Instruct"})
 }
 

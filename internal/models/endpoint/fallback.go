@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/gpupool/gpupool/internal/models/phase"
+	"github.com/gpupool/gpupool/internal/models/resolve"
 	"github.com/gpupool/gpupool/internal/models/schedule/event"
 )
 
@@ -26,7 +27,7 @@ func (e *Endpoint) describeModels() (changed event.ModelsChanged) {
 	for class, m := range e.classes { // map order is irrelevant: each has its own list
 		var fallbacks []string
 		for name, owner := range e.classes { // map order is irrelevant: sorted below
-			if name != class && m.CanRunOnWorkersOf(owner) {
+			if name != class && m.Scheduling.CanRunOnWorkersOf(&owner.Scheduling) {
 				fallbacks = append(fallbacks, name)
 			}
 		}
@@ -42,11 +43,11 @@ func (e *Endpoint) describeModels() (changed event.ModelsChanged) {
 
 	for _, name := range slices.Sorted(maps.Keys(leftover)) {
 		if inUse[name] {
-			changed.Leftover = append(changed.Leftover, leftover[name][0].ownClass().forScheduler())
+			changed.Leftover = append(changed.Leftover, leftover[name][0].ownClass().ForScheduler())
 		}
 	}
 	for _, name := range slices.Sorted(maps.Keys(e.models)) {
-		x := e.models[name].schedulerModel()
+		x := e.models[name].Scheduling.Model
 		x.FallbackClasses = e.fallbackClasses[x.Class.Name]
 		changed.All = append(changed.All, x)
 	}
@@ -64,7 +65,7 @@ func (l *workerLink) isLeftover() bool {
 // that has merely asked for a smaller worker does not keep its old one.
 func (l *workerLink) hasGuest() bool {
 	for name, s := range l.slots { // map order is irrelevant: any will do
-		if m := l.e.modelOf(name); m != nil && s.State != phase.Cold && (s.Launch == m.Launch || l.serves(m.Class.String())) {
+		if m := l.e.modelOf(name); m != nil && s.State != phase.Cold && (s.Launch == m.Launching.Launch || l.serves(m.Scheduling.Class.Name)) {
 			return true
 		}
 	}
@@ -72,15 +73,16 @@ func (l *workerLink) hasGuest() bool {
 }
 
 // suits is CanRunOnWorkersOf for a leftover worker, whose own GPUs stand for those of its class.
-func (l *workerLink) suits(m *Model) bool {
-	owner := Model{Class: l.ownClass(), GPUIndexes: l.indexes(), Hosts: m.Hosts}
+func (l *workerLink) suits(m *resolve.Model) bool {
+	class := l.ownClass()
+	owner := resolve.Scheduling{Workers: class, Class: class.ForScheduler(), GPUIndexes: l.indexes(), Hosts: m.Scheduling.Hosts}
 	for _, g := range l.GPUs {
 		owner.GPUKinds = append(owner.GPUKinds, g.Kind)
 	}
-	return m.CanRunOnWorkersOf(&owner)
+	return m.Scheduling.CanRunOnWorkersOf(&owner)
 }
 
-func (l *workerLink) ownClass() (c Class) {
+func (l *workerLink) ownClass() (c resolve.Class) {
 	_ = json.Unmarshal([]byte(l.Class), &c) // A bad label matches no class.
 	return c
 }

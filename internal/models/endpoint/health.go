@@ -5,6 +5,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/engine"
+	"github.com/gpupool/gpupool/internal/models/resolve"
 	"github.com/gpupool/gpupool/internal/models/schedule/event"
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 )
@@ -56,7 +57,7 @@ func (e *Endpoint) inferenceEnded(from Engine, failure string) {
 
 // adapterTried reports on the revision of an adapter, which the scheduler does not know. One that fails with nothing to
 // return to is tried again by its next request.
-func (e *Endpoint) adapterTried(m *Model, outcome event.RevisionTried) {
+func (e *Endpoint) adapterTried(m *resolve.Model, outcome event.RevisionTried) {
 	if m.Base != "" && m.Unproven && e.OnTried != nil && (outcome.Failure == "" || m.Previous != nil) {
 		outcome.Model, outcome.Launch = m.Name, m.AdapterID
 		e.OnTried(outcome)

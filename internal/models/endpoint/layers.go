@@ -9,6 +9,7 @@ import (
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/models/cost"
 	"github.com/gpupool/gpupool/internal/models/phase"
+	"github.com/gpupool/gpupool/internal/models/resolve"
 	"github.com/gpupool/gpupool/internal/models/schedule/event"
 	"github.com/gpupool/gpupool/internal/models/sizing"
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
@@ -79,11 +80,11 @@ func (l *workerLink) addSplit(ev *event.EngineObserved, s protocol.Status) {
 			ev.GPUMiB = max(ev.GPUMiB, mib*slices.Min(usable)/usable[s.FirstDevice+i])
 		}
 	}
-	if s.Launch != m.Launch || s.GPUMiB == 0 {
+	if s.Launch != m.Launching.Launch || s.GPUMiB == 0 {
 		return
 	}
 	// Newer builds log their layers only if asked, so memory counts too.
-	x, held := m.Memory, l.heldMiB(s)
+	x, held := m.Scheduling.Memory, l.heldMiB(s)
 	lacksLayers := x.FitMarginMiB > 0 && (s.Layers.OnGPU < s.Layers.Total || s.Layers.Overflow)
 	filled := x.FitMarginMiB > 0 && s.LeftMiB < x.FitMarginMiB+cost.CUDAContextMiB+max(x.WeightsMiB, held)/20
 	expected := x.ResidentMiB + (cmp.Or(x.UserKVMiB, s.KVMiB)+cost.CUDAContextMiB/2)*int64(max(x.Devices, 1))
@@ -107,14 +108,14 @@ func (l *workerLink) provedTooSmallMiB(ev event.EngineObserved, noRemedyLeft boo
 }
 
 // whyOnCPU says how much of a model runs on the CPU and why, or returns "".
-func whyOnCPU(m *Model, workers []*workerLink) (why string) {
+func whyOnCPU(m *resolve.Model, workers []*workerLink) (why string) {
 	for _, l := range workers {
 		for _, s := range l.report.Engines {
 			switch {
 			case event.ModelOf(s.ReplicaName) != m.Name || s.State != phase.Awake:
-			case m.Memory.SplitsLayers:
+			case m.Scheduling.Memory.SplitsLayers:
 				why = max(why, l.whyOnCPU(m, s))
-			case s.GPUMiB == cost.NoGPUMiB && m.GPUs == "" && !m.Class.Request.NeedsNoGPU():
+			case s.GPUMiB == cost.NoGPUMiB && m.GPUs == "" && !m.Scheduling.Class.Request.NeedsNoGPU():
 				why = "it holds no GPU memory yet: reserve what it will take with --gpus, or give --gpus 0"
 			}
 		}
@@ -122,13 +123,13 @@ func whyOnCPU(m *Model, workers []*workerLink) (why string) {
 	return why
 }
 
-func (l *workerLink) whyOnCPU(m *Model, s protocol.Status) string {
+func (l *workerLink) whyOnCPU(m *resolve.Model, s protocol.Status) string {
 	ev, part := l.engineEvent(s), "partly on the CPU"
 	if n := s.Layers.Total - s.Layers.OnGPU; n > 0 {
 		part = fmt.Sprintf("%d of %d layers on the CPU", n, s.Layers.Total)
 	}
 	switch {
-	case !ev.PartlyOnCPU && m.AsksForCPU:
+	case !ev.PartlyOnCPU && m.Scheduling.AsksForCPU:
 		return part + ", as its command says"
 	case !ev.PartlyOnCPU:
 		return ""
@@ -167,7 +168,7 @@ func (l *workerLink) addDeviceSizes(g *apitype.ModelGPU) {
 		x, sum := &g.Engines[i], int64(0)
 		for d := x.Device; d < x.Device+x.Devices; d++ {
 			mib := x.GPUMiB
-			if m := l.e.models[x.Model]; m != nil && m.Memory.SplitsLayers {
+			if m := l.e.models[x.Model]; m != nil && m.Scheduling.Memory.SplitsLayers {
 				mib = mib * g.DeviceCapacityMiB[d] / g.CapacityMiB
 			}
 			x.DeviceMiB, sum = append(x.DeviceMiB, mib), sum+mib

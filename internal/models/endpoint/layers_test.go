@@ -5,14 +5,15 @@ import (
 
 	"github.com/gpupool/gpupool/internal/models/cost"
 	"github.com/gpupool/gpupool/internal/models/engine"
+	"github.com/gpupool/gpupool/internal/models/resolve"
 	"github.com/gpupool/gpupool/internal/models/sizing"
 	"github.com/gpupool/gpupool/internal/site/unittest"
 )
 
 func TestWhyOnCPU(t *testing.T) {
 	m, e := testModel("m"), New(Options{})
-	m.Memory = cost.Model{SplitsLayers: true, FitMarginMiB: 1024, WeightsMiB: 18000, ResidentMiB: 17500, UserKVMiB: 2000}
-	e.models = map[string]*Model{"m": &m}
+	m.Scheduling.Memory = cost.Model{SplitsLayers: true, FitMarginMiB: 1024, WeightsMiB: 18000, ResidentMiB: 17500, UserKVMiB: 2000}
+	e.models = map[string]*resolve.Model{"m": &m}
 	l := &workerLink{e: e, Task: Task{GPUs: []sizing.GPU{{TotalMiB: 24000, FreeMiB: 22000, OtherPrograms: "ann runs ffmpeg"}}}}
 	for _, c := range []struct {
 		held, left int64

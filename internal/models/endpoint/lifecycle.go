@@ -5,6 +5,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/control"
+	"github.com/gpupool/gpupool/internal/models/resolve"
 	"github.com/gpupool/gpupool/internal/models/schedule/event"
 )
 
@@ -15,7 +16,7 @@ import (
 
 // Load starts or wakes a model as a request would, and returns without waiting. Status.Loading is set
 // until the model is awake or has failed.
-func (e *Endpoint) Load(m *Model) {
+func (e *Endpoint) Load(m *resolve.Model) {
 	e.runInLoopAndWait(func() {
 		if e.loading[m.Name] {
 			return
@@ -23,7 +24,7 @@ func (e *Endpoint) Load(m *Model) {
 		t := e.NewTicket(m, event.RequestArrived{IsLoadCommand: true})
 		e.loading[m.Name] = true
 		delete(e.failureByModel, m.Name)
-		e.control.Retry(m.Class.String())
+		e.control.Retry(m.Scheduling.Class.Name)
 		t.queue()
 		go e.awaitLoad(e.ctx, t)
 	})
@@ -46,7 +47,7 @@ func (e *Endpoint) Unload(name string) {
 	e.runInLoopAndWait(func() {
 		e.wishes.Drop(func(target string) bool { // Only a new request may load it again.
 			m := e.Catalogue().FindTarget(target, "")
-			return m != nil && m.engineName() == name
+			return m != nil && m.EngineName() == name
 		})
 		e.step(event.UnloadModel{Model: name})
 	})
@@ -77,7 +78,7 @@ func (e *Endpoint) refuseUnservable() {
 		for _, t := range e.tickets { // map order is irrelevant: the iterations are independent
 			m := e.models[t.arrival.Model] // One that is on trial returns to its previous revision instead.
 			if t.worker == nil &&          // The request is still queued.
-				m != nil && m.Previous == nil && m.Class.String() == class && !e.hasEngine(t.Model.engineName()) {
+				m != nil && m.Previous == nil && m.Scheduling.Class.Name == class && !e.hasEngine(t.Model.EngineName()) {
 				e.failureByModel[m.Name] = fault // The class forgets it when its backoff ends.
 				t.refuseStart(fault)
 			}

@@ -7,7 +7,10 @@ import (
 	"slices"
 	"time"
 
+	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/models/engine"
 	"github.com/gpupool/gpupool/internal/models/phase"
+	"github.com/gpupool/gpupool/internal/models/resolve"
 	"github.com/gpupool/gpupool/internal/models/schedule/event"
 	"github.com/gpupool/gpupool/internal/models/worker/client"
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
@@ -71,7 +74,7 @@ func (l *workerLink) workerID() event.WorkerID { return l.ID.TaskID() }
 func (l *workerLink) isCurrent() bool { return l.e.workers[l.workerID()] == l }
 
 // modelOf returns the model of an engine, or nil if that has been removed.
-func (e *Endpoint) modelOf(engine string) *Model { return e.models[event.ModelOf(engine)] }
+func (e *Endpoint) modelOf(engine string) *resolve.Model { return e.models[event.ModelOf(engine)] }
 
 // serves reports whether the worker belongs to the given class or to one of that class's fallback classes. A class
 // is a kind of worker, with a certain pool, image and GPU request.
@@ -83,10 +86,10 @@ func (l *workerLink) serves(class string) bool {
 func (l *workerLink) newSlot(name string) *engineSlot {
 	s := &engineSlot{adapters: map[string]*loadedAdapter{}}
 	if m := l.e.modelOf(name); m != nil {
-		s.Engine, s.upstreamName = m.engineSpec(), m.UpstreamName
-		s.Probe.Inference = m.firstProbe(l.e.answers[m.Name].route)
+		s.Engine, s.upstreamName = m.Launching.Engine, m.UpstreamName
+		s.Probe.Inference = firstProbe(m, l.e.answers[m.Name].route)
 		// If the secrets cannot be read, none are sent, and the worker refuses to start the engine.
-		if values, err := m.SecretEnv(); err == nil && len(values) > 0 {
+		if values, err := l.e.secretsOf(m); err == nil && len(values) > 0 {
 			s.SealedSecrets = protocol.Seal(l.report.PublicKey, values)
 		}
 	}
@@ -113,18 +116,18 @@ func (l *workerLink) applyCommand(c event.SetEngineState) {
 	// In a reload, this model takes over another model's process, and with it that process's API key.
 	if from := l.slots[c.ReloadFrom]; from != nil && m != nil {
 		s.ReloadFrom = c.ReloadFrom
-		s.Weights = m.Weights
+		s.Weights = m.Launching.WeightsDir
 		s.APIKey = from.APIKey
 		delete(l.slots, c.ReloadFrom)
 	}
 	if m != nil {
-		if m.Memory.EngineSizesKVCache(c.KVMiB) {
+		if m.Scheduling.Memory.EngineSizesKVCache(c.KVMiB) {
 			// Give only a total budget, within which the engine sizes its own KV cache.
 			c.KVMiB = 0
 			c.GPUMiB = cmp.Or(c.GPUMiB, l.report.GPUMiB)
 		}
-		s.KVTokens = m.Memory.Tokens(c.KVMiB)
-		if m.Memory.ChosenContext > 0 {
+		s.KVTokens = m.Scheduling.Memory.Tokens(c.KVMiB)
+		if m.Scheduling.Memory.ChosenContext > 0 {
 			learned, _ := l.e.Scheduler.Memory(m.Name)
 			s.ContextLimit = learned.ContextLimit
 		}
@@ -167,7 +170,7 @@ func (l *workerLink) sendDesiredState() {
 	}
 	// List the model that starts next as cold, so that the worker can prefetch its weights.
 	if m, s := l.e.models[l.prefetch], l.slots[l.prefetch]; m != nil && (s == nil || s.ToDisk) {
-		next := m.engineSpec()
+		next := m.Launching.Engine
 		next.State = phase.Cold
 		desired.Engines = append(desired.Engines, next)
 	}
@@ -240,4 +243,19 @@ func (e *Endpoint) TryLoader(name, loader string) (able bool) {
 		}
 	})
 	return able
+}
+
+// firstProbe returns what a new engine of the model is asked. clientRoute is where clients were last answered, or "".
+func firstProbe(m *resolve.Model, clientRoute string) engine.Inference {
+	q := engine.Inference{Model: m.UpstreamName, Route: clientRoute}
+	switch {
+	case m.Kind != "":
+		q.Route, q.Required = engine.RouteOf(m.Kind), true
+	case m.Previous != nil:
+		q.Route = cmp.Or(engine.RouteOf(m.Previous.Kind), m.Previous.AnsweredRoute, clientRoute)
+		q.Required = q.Route != ""
+	case m.ListedKind == apitype.KindReranking, m.ListedKind == apitype.KindEmbedding: // It may answer on an earlier route too.
+		q.Route = engine.RouteOf(m.ListedKind)
+	}
+	return q
 }

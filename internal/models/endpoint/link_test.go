@@ -13,6 +13,8 @@ import (
 
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/models/phase"
+	"github.com/gpupool/gpupool/internal/models/resolve"
+	"github.com/gpupool/gpupool/internal/models/resolve/resolvetest"
 	"github.com/gpupool/gpupool/internal/models/schedule"
 	"github.com/gpupool/gpupool/internal/models/schedule/event"
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
@@ -27,7 +29,7 @@ type singleWorker struct {
 }
 
 func (singleWorker) Tasks() ([]Task, <-chan struct{}) {
-	return []Task{{ID: runner.ID{Task: 1}, Class: Class{}.String(), Running: true}}, nil
+	return []Task{{ID: runner.ID{Task: 1}, Class: resolve.Class{}.String(), Running: true}}, nil
 }
 
 func (singleWorker) Logs(context.Context, runner.ID, runner.LogOptions) (runner.Log, error) {
@@ -54,7 +56,7 @@ func (o singleWorker) Write(b []byte) (int, error) {
 func (o singleWorker) start(t *testing.T) *Endpoint {
 	e := New(Options{Pool: o, Programs: o, Scheduler: schedule.New(schedule.Config{Autoscaled: true}), Log: slog.New(slog.DiscardHandler)})
 	go e.Run(t.Context())
-	e.ReplaceModels([]Model{{ModelSpec: apitype.ModelSpec{Name: "m"}}})
+	e.ReplaceModels(resolvetest.Complete(resolve.Model{ModelSpec: apitype.ModelSpec{Name: "m"}}))
 	synctest.Wait()
 	return e
 }
@@ -101,7 +103,7 @@ func TestNoDesiredStateBeforeFirstReport(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		o := singleWorker{written: make(chan string, 100)}
 		e := o.start(t)
-		e.ReplaceModels([]Model{{ModelSpec: apitype.ModelSpec{Name: "m"}}, {ModelSpec: apitype.ModelSpec{Name: "another"}}})
+		e.ReplaceModels(resolvetest.Complete(resolve.Model{ModelSpec: apitype.ModelSpec{Name: "m"}}, resolve.Model{ModelSpec: apitype.ModelSpec{Name: "another"}}))
 		synctest.Wait()
 		for len(o.written) > 0 {
 			if said := <-o.written; said != "\n" {

@@ -11,7 +11,7 @@ import (
 func TestLoaderIsTriedForOneWake(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m := testModel("m")
-		m.Memory.WeightsMiB = 100
+		m.Scheduling.Memory.WeightsMiB = 100
 		f := newFixture(t, m)
 		f.Load(f.Catalogue().Find("m", ""))
 		f.report()

@@ -145,7 +145,7 @@ func (e *Endpoint) refuseWithoutGPUs() {
 		if len(e.noGPUFor) == 0 || t.worker != nil || t.arrival.IsLoadCommand || t.Model.WaitTimeout != "" {
 			continue
 		}
-		if class := t.Model.Class.String(); e.noGPUFor[class] > patience {
+		if class := t.Model.Scheduling.Class.Name; e.noGPUFor[class] > patience {
 			why := e.control.Shortage(class).Reason.Msg
 			e.failureByModel[t.arrival.Model] = why
 			t.refuseStart(why)

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/gpupool/gpupool/internal/models/resolve"
 	"github.com/gpupool/gpupool/internal/models/schedule/event"
 )
 
@@ -98,13 +99,13 @@ func (l *workerLink) describeUnreachable() string {
 }
 
 // whyUnreachable names an unreachable worker that had an engine of the model, or that the model needs.
-func (e *Endpoint) whyUnreachable(m *Model, needsWorker bool) string {
+func (e *Endpoint) whyUnreachable(m *resolve.Model, needsWorker bool) string {
 	var worst *workerLink
 	for _, l := range e.workers { // map order is irrelevant: a maximum
 		if l.pingErr == nil || worst != nil && worst.workerID() > l.workerID() {
 			continue
 		}
-		if slices.Contains(l.lostModels, m.engineName()) || needsWorker && l.lostModels == nil && l.serves(m.Class.String()) {
+		if slices.Contains(l.lostModels, m.EngineName()) || needsWorker && l.lostModels == nil && l.serves(m.Scheduling.Class.Name) {
 			worst = l
 		}
 	}
@@ -114,7 +115,7 @@ func (e *Endpoint) whyUnreachable(m *Model, needsWorker bool) string {
 	case !worst.isMissing():
 		return worst.describeUnreachable() + "; check that NetworkPolicies let the server connect"
 	}
-	shortage := e.control.Shortage(m.Class.String())
+	shortage := e.control.Shortage(m.Scheduling.Class.Name)
 	const waits = "; its replacement waits: "
 	return strings.TrimSuffix(worst.describeUnreachable()+waits+cmp.Or(shortage.Fault, shortage.Reason.Msg), waits)
 }

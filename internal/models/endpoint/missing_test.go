@@ -8,6 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/gpupool/gpupool/internal/models/resolve/resolvetest"
 	"github.com/gpupool/gpupool/internal/site/runner"
 	"github.com/gpupool/gpupool/internal/site/unittest"
 )
@@ -109,7 +110,7 @@ func TestSecondMinimumCopyAvoidsTheHostOfTheFirst(t *testing.T) {
 		f, _ := newRemoteFixture(t)
 		m := testModel("m")
 		m.MinCopies, m.Copies = 2, 2
-		f.ReplaceModels([]Model{m})
+		f.ReplaceModels(resolvetest.Complete(m))
 		unittest.Equal(t, "tasks", f.tasksAfter(time.Minute), []uint64{1, 2})
 		unittest.Equal(t, "avoided hosts", f.pool.last.AvoidHosts, []string{"node"})
 	})

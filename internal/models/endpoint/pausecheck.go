@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/models/resolve"
 	"github.com/gpupool/gpupool/internal/models/schedule/event"
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 )
@@ -11,16 +12,16 @@ import (
 // followPauseChecks gives an engine the stored verdicts on its revision, and reports whether they have changed.
 func (l *workerLink) followPauseChecks(s *engineSlot) (changed bool) {
 	m := l.e.modelOf(s.ReplicaName)
-	if m == nil || m.Launch != s.Launch { // An engine of an earlier revision keeps those that it has.
+	if m == nil || m.Launching.Launch != s.Launch { // An engine of an earlier revision keeps those that it has.
 		return false
 	}
 	before := s.PauseChecks
-	s.PauseChecks = m.PauseChecks.On(l.GPUKind)
+	s.PauseChecks = m.Launching.AllPauseChecks.On(l.GPUKind)
 	return !slices.Equal(before, s.PauseChecks)
 }
 
 // worstPauseCheck returns the worst result among a model's engines. If none is ready, it returns the latest verdict.
-func worstPauseCheck(m *Model, workers []*workerLink) (worst protocol.PauseCheck) {
+func worstPauseCheck(m *resolve.Model, workers []*workerLink) (worst protocol.PauseCheck) {
 	badness := func(c protocol.PauseCheck) int {
 		if i := slices.Index(apitype.PauseResults(), c.Result); i >= 0 {
 			return len(apitype.PauseResults()) - i
@@ -34,8 +35,8 @@ func worstPauseCheck(m *Model, workers []*workerLink) (worst protocol.PauseCheck
 			}
 		}
 	}
-	if worst.Result == "" && len(m.PauseChecks) > 0 && !m.NoSleep {
-		return m.PauseChecks[len(m.PauseChecks)-1]
+	if worst.Result == "" && len(m.Launching.AllPauseChecks) > 0 && !m.Launching.NoSleep {
+		return m.Launching.AllPauseChecks[len(m.Launching.AllPauseChecks)-1]
 	}
 	return worst
 }

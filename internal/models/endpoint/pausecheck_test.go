@@ -5,6 +5,9 @@ import (
 	"testing/synctest"
 
 	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/models/catalog"
+	"github.com/gpupool/gpupool/internal/models/resolve"
+	"github.com/gpupool/gpupool/internal/models/resolve/resolvetest"
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 	"github.com/gpupool/gpupool/internal/site/unittest"
 )
@@ -13,16 +16,16 @@ func TestPauseVerdictIsStoredAndSent(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var learned protocol.PauseChecks
 		m := testModel("m")
-		m.OnMemoryLearned = func(l LearnedMemory) { learned = l.PauseChecks }
 		f := newFixture(t, m)
+		f.OnLearned = func(_ *resolve.Model, l catalog.LearnedMemory) { learned = l.PauseChecks }
 		f.serveOne()
 		s := awake()
 		s.CanSleepMidRequest = true
 		s.PauseCheck = protocol.PauseCheck{Result: apitype.PausePassed, Version: "1"}
 		f.report(s)
 		unittest.Equal(t, "learned", learned, protocol.PauseChecks{s.PauseCheck})
-		m.PauseChecks = learned.With(protocol.PauseCheck{Result: apitype.PauseFailed, Version: "1", GPUKind: "another"})
-		f.ReplaceModels([]Model{m})
+		m.Launching.AllPauseChecks = learned.With(protocol.PauseCheck{Result: apitype.PauseFailed, Version: "1", GPUKind: "another"})
+		f.ReplaceModels(resolvetest.Complete(m))
 		unittest.Equal(t, "sent", f.desired().Engines[0].PauseChecks, learned)
 	})
 }

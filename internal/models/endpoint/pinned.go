@@ -6,18 +6,19 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/models/resolve"
 )
 
 // whyShutOut explains that pinned models or jobs leave a model no room on any GPU that it can get, or returns "". It
 // names only the models that the tenant may use.
-func (e *Endpoint) whyShutOut(m *Model, tenant string) string {
-	if e.Autoscaled || e.control.AwaitsHandover(m.engineName()) {
+func (e *Endpoint) whyShutOut(m *resolve.Model, tenant string) string {
+	if e.Autoscaled || e.control.AwaitsHandover(m.EngineName()) {
 		return ""
 	}
 	if why := e.whyNoRoomBesideJobs(m); why != "" {
 		return why
 	}
-	switch shutOut := e.control.WhyShutOut(m.engineName()); {
+	switch shutOut := e.control.WhyShutOut(m.EngineName()); {
 	case shutOut.Pinned == nil:
 		return ""
 	case shutOut.ByJobs:
@@ -53,7 +54,7 @@ func (e *Endpoint) refuseShutOut() {
 		}
 		who := caller{t.Model.Name, t.arrival.Tenant}
 		why, known := reasons[who]
-		if !known && (e.control.WasAsked(t.Model.Class.String()) || e.control.WhyShutOut(t.Model.engineName()).Final) {
+		if !known && (e.control.WasAsked(t.Model.Scheduling.Class.Name) || e.control.WhyShutOut(t.Model.EngineName()).Final) {
 			why = e.whyShutOut(t.Model, who.tenant)
 		}
 		reasons[who] = why
@@ -61,24 +62,4 @@ func (e *Endpoint) refuseShutOut() {
 			t.refuse(&work.Error{Code: work.CodeQueueFull, Msg: "model " + t.Model.Name + " cannot be served: " + why, Retry: time.Minute})
 		}
 	}
-}
-
-// UnpinFlags returns the flags of gpupool models set with which the model no longer stays awake.
-func (m *Model) UnpinFlags() string {
-	var flags []string
-	if m.Pinned {
-		flags = append(flags, "--pinned=false")
-	}
-	if m.MinCopies > 0 {
-		flags = append(flags, fmt.Sprint("--copies ", m.MaxCopies()))
-	}
-	return strings.Join(flags, " ")
-}
-
-// publicUnpin is the model's entry in work.Floor.Unpins, or "". Every job's owner may see that.
-func (m *Model) publicUnpin() string {
-	if !m.StaysAwake() || len(m.Tenants) > 0 {
-		return ""
-	}
-	return m.Name + " " + m.UnpinFlags()
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/control"
 	"github.com/gpupool/gpupool/internal/models/cost"
+	"github.com/gpupool/gpupool/internal/models/resolve"
 	"github.com/gpupool/gpupool/internal/models/sizing"
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
@@ -46,24 +47,24 @@ func (p controlledPool) Submit(class string) {
 		go p.runInLoop(func() { p.control.Submitted(p.now(), class, nil) })
 		return
 	}
-	next := Submission{Class: m.Class}
-	next.PreferHosts, next.NewHostGPUMiB = m.FilesOn, p.newHostGPUMiB(class)
+	next := Submission{Class: m.Scheduling.Workers}
+	next.PreferHosts, next.NewHostGPUMiB = m.Scheduling.FilesOn, p.newHostGPUMiB(class)
 	next.AvoidHosts = append(p.hostsOfMissingWorkers(), p.soleHost(class)...)
 	if h := p.control.Handover(); h.Class == class && h.To == 0 && p.workers[h.From] != nil && p.workers[h.From].Class == class {
 		next.Replaces = h.From
 	}
 	for _, t := range p.tickets { // map order is irrelevant: any will do
-		if t.worker == nil && t.Model.Class.String() == class {
-			next.PreferHosts = t.Model.FilesOn
+		if t.worker == nil && t.Model.Scheduling.Class.Name == class {
+			next.PreferHosts = t.Model.Scheduling.FilesOn
 		}
 	}
 	for _, candidate := range p.models { // map order is irrelevant: a maximum
-		if least := max(candidate.Memory.LeastMiB, candidate.Memory.DeclaredLimitMiB, sizing.MinFreeMiB); candidate.Class.String() == class {
+		if least := max(candidate.Scheduling.Memory.LeastMiB, candidate.Scheduling.Memory.DeclaredLimitMiB, sizing.MinFreeMiB); candidate.Scheduling.Class.Name == class {
 			next.BesideMiB = min(cmp.Or(next.BesideMiB, least), least)
 		}
-		if candidate.CanRunOnWorkersOf(m) {
-			next.HostMiB = max(next.HostMiB, candidate.Memory.HostMiBPerGPU())
-			next.MinGPUMiB = max(next.MinGPUMiB, minGPUMiB(candidate.Memory))
+		if candidate.Scheduling.CanRunOnWorkersOf(&m.Scheduling) {
+			next.HostMiB = max(next.HostMiB, candidate.Scheduling.Memory.HostMiBPerGPU())
+			next.MinGPUMiB = max(next.MinGPUMiB, minGPUMiB(candidate.Scheduling.Memory))
 		}
 	}
 	go func() {
@@ -81,17 +82,17 @@ func (p controlledPool) Submit(class string) {
 // newHostGPUMiB is the GPU memory that a class's largest model in use needs. One that is merely defined must not make
 // the next node dearer. No estimate overrules a size that the user has given.
 func (e *Endpoint) newHostGPUMiB(class string) (mib int64) {
-	if r := e.classes[class].Class.Request; !e.Autoscaled || r.GPUMemMiB > 0 {
+	if r := e.classes[class].Scheduling.Class.Request; !e.Autoscaled || r.GPUMemMiB > 0 {
 		return 0
 	}
 	asked := map[string]bool{}
 	for _, t := range e.tickets { // map order is irrelevant: a set
-		asked[t.Model.engineName()] = true
+		asked[t.Model.EngineName()] = true
 	}
 	for name, m := range e.models { // map order is irrelevant: a maximum
 		// An engine that splits layers runs what does not fit on the CPU.
-		if m.Class.String() == class && !m.Memory.SplitsLayers && (asked[name] || m.StaysAwake() || e.hasEngine(name)) {
-			mib = max(mib, m.Memory.LeastDeviceMiB())
+		if m.Scheduling.Class.Name == class && !m.Scheduling.Memory.SplitsLayers && (asked[name] || m.StaysAwake() || e.hasEngine(name)) {
+			mib = max(mib, m.Scheduling.Memory.LeastDeviceMiB())
 		}
 	}
 	return mib
@@ -101,7 +102,7 @@ func (e *Endpoint) newHostGPUMiB(class string) (mib int64) {
 func (e *Endpoint) soleHost(class string) (hosts []string) {
 	redundant := false
 	for _, m := range e.models { // map order is irrelevant: any will do
-		redundant = redundant || m.MinCopies > 1 && m.Class.String() == class
+		redundant = redundant || m.MinCopies > 1 && m.Scheduling.Class.Name == class
 	}
 	tasks, _ := e.Pool.Tasks()
 	for _, t := range tasks {
@@ -183,4 +184,18 @@ func (e *Endpoint) cancelWithReason(id work.TaskID, why string) {
 	if err := e.Pool.Cancel(ctx, id, why); err != nil && ctx.Err() == nil {
 		e.Log.Debug("cannot cancel a model worker; it may have exited", "task", id, "err", err)
 	}
+}
+
+// Submission asks for one worker of a class. Its other fields are not part of the class's identity.
+type Submission struct {
+	resolve.Class
+	MinGPUMiB     int64    // the smallest part of a GPU on which each of its models can run
+	BesideMiB     int64    // see work.Request
+	NewHostGPUMiB int64    // see work.Spec
+	PreferHosts   []string // these have the files of a model that waits for it
+	AvoidHosts    []string // see work.Spec
+	HostMiB       int64    // the host memory per GPU that its models can use
+
+	// Replaces is the worker whose request it must repeat, so that it fits where that one was; 0 if there is none.
+	Replaces work.TaskID
 }

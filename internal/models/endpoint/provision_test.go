@@ -14,6 +14,8 @@ import (
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/cost"
+	"github.com/gpupool/gpupool/internal/models/resolve"
+	"github.com/gpupool/gpupool/internal/models/resolve/resolvetest"
 	"github.com/gpupool/gpupool/internal/models/schedule"
 	"github.com/gpupool/gpupool/internal/models/schedule/event"
 	"github.com/gpupool/gpupool/internal/site/runner"
@@ -24,7 +26,7 @@ import (
 type fullPool struct{ until work.Time }
 
 func (fullPool) Tasks() ([]Task, <-chan struct{}) {
-	return []Task{{ID: runner.ID{Task: 1}, Class: Class{}.String()}}, nil
+	return []Task{{ID: runner.ID{Task: 1}, Class: resolve.Class{}.String()}}, nil
 }
 func (fullPool) Submit(context.Context, Submission) error          { return nil }
 func (fullPool) Cancel(context.Context, work.TaskID, string) error { return nil }
@@ -39,7 +41,7 @@ func TestRetryAfterFollowsForecast(t *testing.T) {
 			}
 			e := New(Options{Pool: pool, Scheduler: schedule.New(schedule.Config{Autoscaled: true})})
 			go e.Run(t.Context())
-			e.ReplaceModels([]Model{{ModelSpec: apitype.ModelSpec{Name: "m"}}})
+			e.ReplaceModels(resolvetest.Complete(resolve.Model{ModelSpec: apitype.ModelSpec{Name: "m"}}))
 			_, err := e.NewTicket(e.Catalogue().Find("m", ""), event.RequestArrived{}).WaitForEngine(t.Context())
 			if refused, is := errors.AsType[*work.Error](err); !is || refused.Code != work.CodeQueueFull || refused.Retry.Round(time.Second) != x.after {
 				t.Errorf("got %v, want a queue-full error with a retry after %s", err, x.after)
@@ -49,10 +51,10 @@ func TestRetryAfterFollowsForecast(t *testing.T) {
 }
 
 func TestNewHostIsSizedForModelsInUse(t *testing.T) {
-	used := &Model{ModelSpec: apitype.ModelSpec{Pinned: true}, Memory: cost.Model{WeightsMiB: 30 << 10}}
+	used := &resolve.Model{ModelSpec: apitype.ModelSpec{Pinned: true}, Scheduling: resolve.Scheduling{Memory: cost.Model{WeightsMiB: 30 << 10}}}
 	e := New(Options{Pool: fullPool{}, Scheduler: schedule.New(schedule.Config{Autoscaled: true}), Autoscaled: true})
-	class := used.Class.String()
-	e.classes, e.models = map[string]*Model{class: used}, map[string]*Model{"used": used, "defined": {Memory: cost.Model{WeightsMiB: 60 << 10}}}
+	class := used.Scheduling.Workers.String()
+	e.classes, e.models = map[string]*resolve.Model{class: used}, map[string]*resolve.Model{"used": used, "defined": {Scheduling: resolve.Scheduling{Memory: cost.Model{WeightsMiB: 60 << 10}}}}
 	if gib := e.newHostGPUMiB(class) >> 10; gib <= 30 || gib > 44 {
 		t.Errorf("it asks for %d GiB, want a little more than 30", gib)
 	}
@@ -111,7 +113,7 @@ func (c *scriptedPool) after(t *testing.T, d time.Duration) (asked int, why stri
 	c.changed = make(chan struct{})
 	e := New(Options{Pool: c, Scheduler: schedule.New(schedule.Config{QueueTimeout: -1, Autoscaled: true}), Log: slog.New(slog.DiscardHandler)})
 	go e.Run(t.Context())
-	e.ReplaceModels([]Model{{ModelSpec: apitype.ModelSpec{Name: "m"}}})
+	e.ReplaceModels(resolvetest.Complete(resolve.Model{ModelSpec: apitype.ModelSpec{Name: "m"}}))
 	go e.NewTicket(e.Catalogue().Find("m", ""), event.RequestArrived{}).WaitForEngine(t.Context()) //nolint:errcheck // it waits
 	time.Sleep(d)
 	all, _ := e.Statuses()
@@ -150,8 +152,8 @@ func TestReaddedModelGetsWorker(t *testing.T) {
 		c := &scriptedPool{changed: make(chan struct{}), onSubmit: func(*Task) error { return nil }}
 		e := New(Options{Pool: c, Scheduler: schedule.New(schedule.Config{Autoscaled: true}), Log: slog.New(slog.DiscardHandler)})
 		go e.Run(t.Context())
-		for _, all := range [][]Model{{{ModelSpec: apitype.ModelSpec{Name: "m", Pinned: true}}}, nil, {{ModelSpec: apitype.ModelSpec{Name: "m", Pinned: true}}}} {
-			e.ReplaceModels(all)
+		for _, all := range [][]resolve.Model{{{ModelSpec: apitype.ModelSpec{Name: "m", Pinned: true}}}, nil, {{ModelSpec: apitype.ModelSpec{Name: "m", Pinned: true}}}} {
+			e.ReplaceModels(resolvetest.Complete(all...))
 			time.Sleep(time.Second)
 			if tasks, _ := c.Tasks(); len(tasks) != len(all) {
 				t.Errorf("%d workers for %d models", len(tasks), len(all))
@@ -180,15 +182,15 @@ func TestRepeatedRefusalIsLoggedOnce(t *testing.T) {
 func TestWorkerIsSizedForEveryModelThatItMayRun(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		wide, other, guest := testModel("wide"), testModel("wide2"), testModel("guest")
-		wide.Class = Class{Request: work.Request{GPUs: 2}, AnyUser: true}
-		wide.Memory.WeightsMiB, other.Memory.WeightsMiB = 1000, 1000
-		wide.FilesOn, other.Class = []string{"node1"}, wide.Class
-		guest.Class, guest.Memory = Class{Request: work.Request{GPUs: 1}, User: &work.User{UID: 1000}}, cost.Model{WeightsMiB: 50000, CanSleep: true}
+		wide.Scheduling.Workers = resolve.Class{Request: work.Request{GPUs: 2}, AnyUser: true}
+		wide.Scheduling.Memory.WeightsMiB, other.Scheduling.Memory.WeightsMiB = 1000, 1000
+		wide.Scheduling.FilesOn, other.Scheduling.Workers = []string{"node1"}, wide.Scheduling.Workers
+		guest.Scheduling.Workers, guest.Scheduling.Memory = resolve.Class{Request: work.Request{GPUs: 1}, User: &work.User{UID: 1000}}, cost.Model{WeightsMiB: 50000, CanSleep: true}
 		f := newFixture(t, wide, other, guest)
 		f.request("wide")
-		unittest.Equal(t, "fallbacks", f.fallbackClasses, map[string][]string{guest.Class.String(): {wide.Class.String()}})
-		unittest.Equal(t, "host memory", f.pool.last.HostMiB, guest.Memory.HostMiBPerGPU())
-		unittest.Equal(t, "hosts", f.pool.last.PreferHosts, wide.FilesOn)
+		unittest.Equal(t, "fallbacks", f.fallbackClasses, map[string][]string{guest.Scheduling.Workers.String(): {wide.Scheduling.Workers.String()}})
+		unittest.Equal(t, "host memory", f.pool.last.HostMiB, guest.Scheduling.Memory.HostMiBPerGPU())
+		unittest.Equal(t, "hosts", f.pool.last.PreferHosts, wide.Scheduling.FilesOn)
 	})
 }
 

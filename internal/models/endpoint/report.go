@@ -164,7 +164,7 @@ func (l *workerLink) adoptEngines() (all []event.EngineObserved) {
 		s.OffloadMiB = status.OffloadMiB
 		// A process that has reloaded other weights still requires the API key of the model that it started with.
 		if origin := l.e.models[status.StartedAs]; origin != nil {
-			s.APIKey = origin.EngineAPIKey
+			s.APIKey = origin.Launching.APIKey
 		}
 		all = append(all, s.observed)
 		all[len(all)-1].Launch = s.Launch
@@ -206,7 +206,7 @@ func (l *workerLink) forwardEngineState(s *engineSlot) {
 	case ev.State == phase.Awake:
 		delete(l.e.failureByModel, model)
 		// If the size of the weights was unknown, the engine has downloaded them by now.
-		if m := l.e.models[model]; m != nil && m.Memory.CanSetKVSize && m.Memory.WeightsMiB == 0 && l.e.OnDownloaded != nil {
+		if m := l.e.models[model]; m != nil && m.Scheduling.Memory.CanSetKVSize && m.Scheduling.Memory.WeightsMiB == 0 && l.e.OnDownloaded != nil {
 			l.e.OnDownloaded(m.Name)
 		}
 	}

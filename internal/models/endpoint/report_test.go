@@ -7,7 +7,9 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/models/catalog"
 	"github.com/gpupool/gpupool/internal/models/phase"
+	"github.com/gpupool/gpupool/internal/models/resolve"
 	"github.com/gpupool/gpupool/internal/models/schedule/event"
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 	"github.com/gpupool/gpupool/internal/site/unittest"
@@ -17,9 +19,9 @@ func TestWhatAStartTellsTheServer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var told []string
 		m := testModel("m")
-		m.Memory.CanSetKVSize, m.UpstreamName = true, "upstream"
-		m.OnMemoryLearned = func(l LearnedMemory) { told = append(told, l.CannotSleep) }
+		m.Scheduling.Memory.CanSetKVSize, m.UpstreamName = true, "upstream"
 		f := newFixture(t, m)
+		f.OnLearned = func(_ *resolve.Model, l catalog.LearnedMemory) { told = append(told, l.CannotSleep) }
 		f.OnTransition = func(c event.Transition) { told = append(told, c.Phase.String()) }
 		f.OnTried = func(c event.RevisionTried) { told = append(told, "tried"+c.Failure) }
 		f.OnDownloaded = func(string) { told = append(told, "downloaded") }
@@ -38,8 +40,8 @@ func TestWhatAStartTellsTheServer(t *testing.T) {
 func TestSliceIsTooSmallOnceNoRemedyIsLeft(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, tooSmall := testModel("m"), int64(0)
-		m.OnMemoryLearned = func(l LearnedMemory) { tooSmall = l.OOMDeviceMiB }
 		f := newFixture(t, m)
+		f.OnLearned = func(_ *resolve.Model, l catalog.LearnedMemory) { tooSmall = l.OOMDeviceMiB }
 		f.request("m")
 		f.report()
 		f.report(protocol.Status{ReplicaName: "m", State: phase.Cold, Failure: "CUDA out of memory", OutOfMemory: true})

@@ -4,6 +4,7 @@ import (
 	"fmt"
 
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/models/resolve"
 )
 
 // resize applies a new size of the worker's slice, as when a job starts or ends beside it.
@@ -18,9 +19,9 @@ func (l *workerLink) resize(t Task) {
 }
 
 // whyNoRoomBesideJobs explains that jobs leave a model too little of each GPU that it can get, or returns "".
-func (e *Endpoint) whyNoRoomBesideJobs(m *Model) string {
-	base := e.models[m.engineName()]
-	if e.Resizer == nil || base == nil || base.Class.Request.GPUs != 1 || e.hasEngine(base.Name) {
+func (e *Endpoint) whyNoRoomBesideJobs(m *resolve.Model) string {
+	base := e.models[m.EngineName()]
+	if e.Resizer == nil || base == nil || base.Scheduling.Class.Request.GPUs != 1 || e.hasEngine(base.Name) {
 		return ""
 	}
 	var mostMiB int64
@@ -31,10 +32,10 @@ func (e *Endpoint) whyNoRoomBesideJobs(m *Model) string {
 		mostMiB = max(mostMiB, l.SliceMiB)
 	}
 	why := e.Scheduler.WhyJobsLeaveNoRoom(base.Name)
-	if mostMiB > 0 && base.Memory.LeastMiB > mostMiB {
-		why = fmt.Sprintf("it needs at least %.1f GiB of GPU memory, and jobs leave %.1f GiB", float64(base.Memory.LeastMiB)/1024, float64(mostMiB)/1024)
+	if mostMiB > 0 && base.Scheduling.Memory.LeastMiB > mostMiB {
+		why = fmt.Sprintf("it needs at least %.1f GiB of GPU memory, and jobs leave %.1f GiB", float64(base.Scheduling.Memory.LeastMiB)/1024, float64(mostMiB)/1024)
 	}
-	if why == "" || !e.hasWorker(base.Class.String()) || e.control.MayGetWorker(base.Class.String()) || e.isWorkerGrowing() {
+	if why == "" || !e.hasWorker(base.Scheduling.Class.Name) || e.control.MayGetWorker(base.Scheduling.Class.Name) || e.isWorkerGrowing() {
 		return ""
 	}
 	return why + ": try again when they have ended (gpupool ps)"

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/models/cachescope"
 )
 
 // ErrEnded is the cause with which EndRequests cancels a request.
@@ -18,12 +19,12 @@ type Sender struct {
 	RequestID, KeyName string
 	Arrived            time.Time
 	Cancel             context.CancelCauseFunc
-	Call               Call
+	Call               cachescope.Call
 }
 
 // runsOn reports whether a client's request is with an engine of a model. An adapter's counts for its base model too.
 func (t *Ticket) runsOn(model string) bool {
-	isOfModel := t.Model.Name == model || t.Model.engineName() == model
+	isOfModel := t.Model.Name == model || t.Model.EngineName() == model
 	return isOfModel && t.worker != nil && t.Sender.Cancel != nil
 }
 

@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/models/resolve"
 	"github.com/gpupool/gpupool/internal/models/schedule"
 	"github.com/gpupool/gpupool/internal/models/schedule/event"
 	"github.com/gpupool/gpupool/internal/models/selector"
@@ -19,12 +20,12 @@ import (
 // Target is a model under the name by which a selector knows it.
 type Target struct {
 	Name  string
-	Model *Model
+	Model *resolve.Model
 }
 
 // Selection describes a request to a selector.
 type Selection struct {
-	Selector *Model
+	Selector *resolve.Model
 	Tenant   string // whose models may answer; "" means all
 	Turn     selector.Turn
 
@@ -108,7 +109,7 @@ func (t *Ticket) selectTarget() bool {
 	base := e.models[t.arrival.Model]
 	switch {
 	case e.isUnready(t.Model):
-		t.refuseStart(t.Model.WhyUnready())
+		t.refuseStart(t.e.WhyUnready(t.Model))
 	case s.StoresScopes && base != nil && t.isNewTo(base):
 		t.withdraw()
 		t.respond(reply{err: ErrNewScope})
@@ -168,7 +169,7 @@ func (t *Ticket) setTarget(name string, r selector.Request, skipped []selector.S
 	}
 	s.choice.Store(next)
 	s.failure, s.queuedAt = "", now
-	t.Model, t.arrival.Model, t.fellBack = m, m.engineName(), false
+	t.Model, t.arrival.Model, t.fellBack = m, m.EngineName(), false
 	t.arrival.Movable = len(others) > 0 && r.Patience >= 0 && !s.hasMoved
 
 	if !s.OnlyCounts {
@@ -181,7 +182,7 @@ func (t *Ticket) setTarget(name string, r selector.Request, skipped []selector.S
 }
 
 // isUnready reports whether a model can neither start nor use an engine that it already has.
-func (e *Endpoint) isUnready(m *Model) bool {
+func (e *Endpoint) isUnready(m *resolve.Model) bool {
 	return m.UnreadyReason != "" && (m.Base != "" || !e.hasEngine(m.Name))
 }
 
@@ -194,7 +195,7 @@ func (e *Endpoint) outlookBy(ask func(work.Time, string) schedule.Outlook, targe
 	if m == nil || e.isUnready(m) {
 		return schedule.Outlook{Wait: math.MaxInt64, Failing: true}
 	}
-	return e.withHolds(m.engineName(), ask(e.now(), m.engineName()))
+	return e.withHolds(m.EngineName(), ask(e.now(), m.EngineName()))
 }
 
 // moveQueued gives other targets to the requests that selector.Move picks, oldest first. It runs every watchInterval.
@@ -257,6 +258,6 @@ func (e *Endpoint) grantWish() {
 // dropWishes forgets the wishes for the models that no selector of a catalogue names.
 func (e *Endpoint) dropWishes(c *Catalogue) {
 	e.wishes.Drop(func(target string) bool {
-		return !slices.ContainsFunc(c.All, func(m *Model) bool { return m.IsSelector() && slices.Contains(m.AllTargets(), target) })
+		return !slices.ContainsFunc(c.All, func(m *resolve.Model) bool { return m.IsSelector() && slices.Contains(m.AllTargets(), target) })
 	})
 }

@@ -10,6 +10,8 @@ import (
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/models/engine"
 	"github.com/gpupool/gpupool/internal/models/phase"
+	"github.com/gpupool/gpupool/internal/models/resolve"
+	"github.com/gpupool/gpupool/internal/models/resolve/resolvetest"
 	"github.com/gpupool/gpupool/internal/models/schedule"
 	"github.com/gpupool/gpupool/internal/models/schedule/event"
 	"github.com/gpupool/gpupool/internal/models/selector"
@@ -17,8 +19,8 @@ import (
 	"github.com/gpupool/gpupool/internal/site/unittest"
 )
 
-func testSelector(targets ...string) Model {
-	return Model{ModelSpec: apitype.ModelSpec{Name: "chat", Targets: targets}}
+func testSelector(targets ...string) resolve.Model {
+	return resolve.Model{ModelSpec: apitype.ModelSpec{Name: "chat", Targets: targets}}
 }
 
 // selectFor queues a request to the selector "chat".
@@ -94,7 +96,7 @@ func TestBacklogWaitsForThePreferredTarget(t *testing.T) {
 func TestWishEndsWithAnUnloadOrItsSelector(t *testing.T) {
 	for what, end := range map[string]func(*fixture){
 		"unload":  func(f *fixture) { f.Unload("big") },
-		"removal": func(f *fixture) { f.ReplaceModels([]Model{testModel("big"), testModel("m")}) },
+		"removal": func(f *fixture) { f.ReplaceModels(resolvetest.Complete(testModel("big"), testModel("m"))) },
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			f := newFixture(t, testSelector("big", "m"), testModel("big"), testModel("m"))
@@ -124,7 +126,7 @@ func TestChosenTargetLearnsOfANewScope(t *testing.T) {
 
 func TestAdapterIsATarget(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		adapter := Model{ModelSpec: apitype.ModelSpec{Name: "a", Base: "m", Adapter: "/a"}, AdapterID: "id"}
+		adapter := resolve.Model{ModelSpec: apitype.ModelSpec{Name: "a", Base: "m", Adapter: "/a"}, AdapterID: "id"}
 		f := newFixture(t, testSelector("big", "a", "m"), testModel("big"), testModel("m"), adapter)
 		f.serveOne()
 		ticket := f.selectFor("", event.RequestArrived{})
@@ -141,7 +143,7 @@ func TestAdapterIsATarget(t *testing.T) {
 func TestSelectorSeesAHold(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, small := testModel("m"), testModel("small")
-		m.Memory.DeclaredLimitMiB, small.Memory.DeclaredLimitMiB = 1000, 1000
+		m.Scheduling.Memory.DeclaredLimitMiB, small.Scheduling.Memory.DeclaredLimitMiB = 1000, 1000
 		f := newFixture(t, testSelector("m", "small"), m, small)
 		f.serveOne().Finish()
 		load, standIn := f.request("small"), awake()

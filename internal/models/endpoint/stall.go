@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/models/phase"
+	"github.com/gpupool/gpupool/internal/models/resolve"
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 )
 
@@ -100,7 +101,7 @@ func (e *Endpoint) reportStallTimes() {
 
 // followTimeouts gives a running engine its model's present timeouts, and reports whether they have changed. The start
 // timeout also bounds a wake from disk.
-func (s *engineSlot) followTimeouts(m *Model) (changed bool) {
+func (s *engineSlot) followTimeouts(m *resolve.Model) (changed bool) {
 	t, _ := m.Timeouts() // The server has checked them.
 	changed = s.StartTimeout != t.Start || s.StallTimeout != t.Stall
 	s.StartTimeout, s.StallTimeout = t.Start, t.Stall

@@ -9,6 +9,7 @@ import (
 	"github.com/gpupool/gpupool/internal/models/cost"
 	"github.com/gpupool/gpupool/internal/models/engine"
 	"github.com/gpupool/gpupool/internal/models/phase"
+	"github.com/gpupool/gpupool/internal/models/resolve"
 	"github.com/gpupool/gpupool/internal/models/schedule/event"
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 )
@@ -74,8 +75,8 @@ func (e *Endpoint) indexWorkers() workerIndex {
 
 // of returns the workers of a model, in no order. An adapter has those of its base, and may have some from before it
 // became an adapter.
-func (index workerIndex) of(m *Model) []*workerLink {
-	workers := slices.Clip(index[m.engineName()])
+func (index workerIndex) of(m *resolve.Model) []*workerLink {
+	workers := slices.Clip(index[m.EngineName()])
 	for _, l := range index[m.Name] {
 		if !slices.Contains(workers, l) {
 			workers = append(workers, l)
@@ -87,7 +88,7 @@ func (index workerIndex) of(m *Model) []*workerLink {
 // withState completes the status of a model whose requests have been counted.
 //
 // The API calls replicas Copies. A replica's Changes is the state that it is changing to, and Why is its failure.
-func (e *Endpoint) withState(m *Model, workers []*workerLink, s apitype.Model) apitype.Model {
+func (e *Endpoint) withState(m *resolve.Model, workers []*workerLink, s apitype.Model) apitype.Model {
 	const cold, asleep, awake = string(phase.Cold), string(phase.Asleep), string(phase.Awake)
 	s.State = cold
 	s.Copies = e.replicas(m, workers)
@@ -102,7 +103,7 @@ func (e *Endpoint) withState(m *Model, workers []*workerLink, s apitype.Model) a
 		s.Revision = &apitype.ModelRevision{State: "rolling_out", Failure: failure, Waits: e.Scheduler.RolloutWaits(m.Name)}
 	}
 
-	class := m.Class.String()
+	class := m.Scheduling.Class.Name
 	starting := false
 	for _, c := range s.Copies {
 		// The model has the state of its most ready replica: awake, else asleep, else cold.
@@ -122,7 +123,7 @@ func (e *Endpoint) withState(m *Model, workers []*workerLink, s apitype.Model) a
 	// model. Otherwise explain why requests are waiting, if any are.
 	s.Reason = cmp.Or(s.Reason, e.control.Shortage(class).Fault, e.failureByModel[m.Name], e.failureByModel[m.Base])
 	s.Reason = cmp.Or(e.whyShutOut(m, ""), s.Reason)
-	if jobs := e.Scheduler.JobsInTheWay(m.engineName()); jobs.Blocked {
+	if jobs := e.Scheduler.JobsInTheWay(m.EngineName()); jobs.Blocked {
 		s.JobsInTheWay = "it has no GPU, because " + jobs.String()
 		s.Reason = strings.TrimSuffix(s.JobsInTheWay+"; "+s.Reason, "; ")
 	}
@@ -131,8 +132,8 @@ func (e *Endpoint) withState(m *Model, workers []*workerLink, s apitype.Model) a
 	}
 	switch {
 	case s.Reason != "" || s.Waiting == 0: // There is a failure to report, or no wait to explain.
-	case e.Scheduler.BusyPinReason(m.engineName()) != "":
-		s.Reason = e.Scheduler.BusyPinReason(m.engineName())
+	case e.Scheduler.BusyPinReason(m.EngineName()) != "":
+		s.Reason = e.Scheduler.BusyPinReason(m.EngineName())
 	case starting:
 		s.Reason = whyNotAwakeYet(m, workers)
 	case e.hasWorker(class):
@@ -144,10 +145,10 @@ func (e *Endpoint) withState(m *Model, workers []*workerLink, s apitype.Model) a
 }
 
 // whyStartHangs names the path that a start of the model waits for, or returns "".
-func whyStartHangs(m *Model, workers []*workerLink) (why string) {
+func whyStartHangs(m *resolve.Model, workers []*workerLink) (why string) {
 	for _, worker := range workers {
 		for _, replica := range worker.report.Engines {
-			if replica.WaitsFor != "" && event.ModelOf(replica.ReplicaName) == m.engineName() {
+			if replica.WaitsFor != "" && event.ModelOf(replica.ReplicaName) == m.EngineName() {
 				why = max(why, engine.DescribeWait(replica.WaitsFor))
 			}
 		}
@@ -156,22 +157,22 @@ func whyStartHangs(m *Model, workers []*workerLink) (why string) {
 }
 
 // stageOf returns the Stage of a model that is not awake and has no failure. An adapter has that of its base model's engines.
-func (e *Endpoint) stageOf(m *Model, workers []*workerLink, isAwaited bool) string {
+func (e *Endpoint) stageOf(m *resolve.Model, workers []*workerLink, isAwaited bool) string {
 	switch stage := engineStage(m, workers); {
 	case stage != "" || !isAwaited:
 		return stage
-	case e.hasWorker(m.Class.String()):
+	case e.hasWorker(m.Scheduling.Class.Name):
 		return apitype.StageMakingRoom
 	}
 	return apitype.StageNeedsGPUs
 }
 
 // engineStage says how a model's engine is on its way to being awake, or returns "". Of several, it names the quickest.
-func engineStage(m *Model, workers []*workerLink) (stage string) {
+func engineStage(m *resolve.Model, workers []*workerLink) (stage string) {
 	for _, worker := range workers {
 		for _, replica := range worker.report.Engines {
 			switch p := replica.Phase(); {
-			case event.ModelOf(replica.ReplicaName) != m.engineName():
+			case event.ModelOf(replica.ReplicaName) != m.EngineName():
 			case p == phase.Waking && !replica.OnDisk:
 				return apitype.StageWaking
 			case p == phase.Waking:
@@ -185,7 +186,7 @@ func engineStage(m *Model, workers []*workerLink) (stage string) {
 }
 
 // whyNotAwakeYet says what a model waits for while an engine is on its way to being awake.
-func whyNotAwakeYet(m *Model, workers []*workerLink) string {
+func whyNotAwakeYet(m *resolve.Model, workers []*workerLink) string {
 	switch engineStage(m, workers) {
 	case apitype.StageWaking:
 		return "waiting for its engine to wake"
@@ -196,10 +197,10 @@ func whyNotAwakeYet(m *Model, workers []*workerLink) string {
 }
 
 // replicas lists a model's engines by task. For an adapter, they are the engines that have it loaded.
-func (e *Endpoint) replicas(m *Model, workers []*workerLink) (all []apitype.ModelCopy) {
+func (e *Endpoint) replicas(m *resolve.Model, workers []*workerLink) (all []apitype.ModelCopy) {
 	for _, worker := range workers {
 		for _, replica := range worker.report.Engines {
-			if event.ModelOf(replica.ReplicaName) != m.engineName() {
+			if event.ModelOf(replica.ReplicaName) != m.EngineName() {
 				continue
 			}
 			if replica.StartSuspended { // It was paused partway through its start, so show it as still starting.
@@ -283,12 +284,12 @@ func cacheOf(model string, workers []*workerLink) (c *apitype.ModelCache) {
 }
 
 // addTimes adds the times of the ways in which an engine can sleep.
-func addTimes(x *apitype.ModelEngine, m *Model, can event.Abilities, times cost.Times) {
-	if assumed := m.Memory.ExpectedTimes(); can.CanSleep {
+func addTimes(x *apitype.ModelEngine, m *resolve.Model, can event.Abilities, times cost.Times) {
+	if assumed := m.Scheduling.Memory.ExpectedTimes(); can.CanSleep {
 		x.AssumedSwitchS = (assumed.Sleep + assumed.Wake).Seconds()
 	}
 	if can.CanRestOnDisk {
-		x.ReloadS, x.WeightsMiB = times.Reload.Seconds(), m.Memory.WeightsMiB
+		x.ReloadS, x.WeightsMiB = times.Reload.Seconds(), m.Scheduling.Memory.WeightsMiB
 	}
 }
 

@@ -11,6 +11,7 @@ import (
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/phase"
+	"github.com/gpupool/gpupool/internal/models/resolve"
 	"github.com/gpupool/gpupool/internal/models/schedule"
 	"github.com/gpupool/gpupool/internal/models/schedule/event"
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
@@ -19,14 +20,14 @@ import (
 // A standby server's endpoint does not run, but its metrics are still scraped.
 func TestStatusesOnStandby(t *testing.T) {
 	e := New(Options{})
-	e.catalogue.Store(newCatalogue([]Model{{}}))
+	e.catalogue.Store(newCatalogue([]*resolve.Model{{}}))
 	if all, switches := e.Statuses(); len(all) != 0 || switches != 0 {
 		t.Errorf("got %v and %d switches from an endpoint that is not running", all, switches)
 	}
 }
 
 // busyEndpoint has workers with eight engines each, and with usage and inherited requests of other models.
-func busyEndpoint(models int) (e *Endpoint, all []*Model) {
+func busyEndpoint(models int) (e *Endpoint, all []*resolve.Model) {
 	e = New(Options{Scheduler: schedule.New(schedule.Config{})})
 	rng := rand.New(rand.NewPCG(1, 1))
 	someModel := func() string { return fmt.Sprint("m", rng.IntN(models)) }

@@ -12,6 +12,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/engine"
 	"github.com/gpupool/gpupool/internal/models/phase"
+	"github.com/gpupool/gpupool/internal/models/resolve"
 	"github.com/gpupool/gpupool/internal/models/schedule/event"
 )
 
@@ -21,9 +22,9 @@ import (
 // that holds GPUs. Once that engine is awake (its weights are on the GPU), deliver lets WaitForEngine return. The owner
 // sends the request to the engine itself, and reports the tokens with Progress.
 type Ticket struct {
-	Model     *Model // after Select, only the loop may read it
-	Sender    Sender // set before WaitForEngine; zero for a load command
-	Scope     string // likewise; see Scopes. It is "" for a request without a prompt.
+	Model     *resolve.Model // after Select, only the loop may read it
+	Sender    Sender         // set before WaitForEngine; zero for a load command
+	Scope     string         // likewise; see Scopes. It is "" for a request without a prompt.
 	e         *Endpoint
 	arrival   event.RequestArrived
 	reply     chan reply
@@ -75,9 +76,9 @@ type Engine struct {
 
 // NewTicket returns a ticket for a request, and fills in its ID and model. The request is not queued until
 // WaitForEngine is called.
-func (e *Endpoint) NewTicket(m *Model, arrival event.RequestArrived) *Ticket {
+func (e *Endpoint) NewTicket(m *resolve.Model, arrival event.RequestArrived) *Ticket {
 	arrival.Request = event.RequestID(e.lastRequest.Add(1))
-	arrival.Model = m.engineName()
+	arrival.Model = m.EngineName()
 	return &Ticket{Model: m, e: e, arrival: arrival, reply: make(chan reply, 1)}
 }
 
@@ -154,7 +155,7 @@ func (t *Ticket) queue() {
 		return
 	}
 	if m := t.e.models[t.arrival.Model]; m != nil && len(m.Secrets) > 0 && !t.e.hasEngine(m.Name) {
-		if _, err := m.SecretEnv(); err != nil { // Fail now, before another model is evicted for a start that cannot succeed.
+		if _, err := t.e.secretsOf(m); err != nil { // Fail now, before another model is evicted for a start that cannot succeed.
 			t.e.failureByModel[m.Name] = err.Error()
 			t.refuseStart(err.Error())
 			return
@@ -162,8 +163,8 @@ func (t *Ticket) queue() {
 	}
 
 	// If the pool rejected the last worker submitted for this model's class, try again without waiting for the backoff.
-	if t.e.control.Shortage(t.Model.Class.String()).Refused {
-		t.e.control.Retry(t.Model.Class.String())
+	if t.e.control.Shortage(t.Model.Scheduling.Class.Name).Refused {
+		t.e.control.Retry(t.Model.Scheduling.Class.Name)
 	}
 	t.arrival.NeedsCurrent = t.arrival.IsLoadCommand || t.e.lacksAdapter(t.Model) || t.mustAvoidAny()
 	t.releaseAdapter()
@@ -196,9 +197,9 @@ func (t *Ticket) deliver() {
 
 // address describes how to reach an engine. The URL is local to the worker, so it must be used with client.
 func (l *workerLink) address(s *engineSlot, client http.RoundTripper) Engine {
-	if m := l.e.modelOf(s.ReplicaName); m != nil && m.Launch == s.Launch {
+	if m := l.e.modelOf(s.ReplicaName); m != nil && m.Launching.Launch == s.Launch {
 		s.upstreamName = m.UpstreamName
-		s.KVTokens = cmp.Or(s.KVTokens, m.Memory.Tokens(s.KVMiB)) // An adopted engine reports only the latter.
+		s.KVTokens = cmp.Or(s.KVTokens, m.Scheduling.Memory.Tokens(s.KVMiB)) // An adopted engine reports only the latter.
 	}
 	return Engine{
 		UpstreamName: s.upstreamName,
@@ -228,7 +229,7 @@ func (t *Ticket) respond(r reply) {
 
 // HasEngine reports whether the request's model has an engine that is starting, asleep or awake.
 func (t *Ticket) HasEngine() (has bool) {
-	t.e.runInLoopAndWait(func() { has = t.e.hasEngine(t.Model.engineName()) })
+	t.e.runInLoopAndWait(func() { has = t.e.hasEngine(t.Model.EngineName()) })
 	return has
 }
 

@@ -12,6 +12,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/endpoint"
 	"github.com/gpupool/gpupool/internal/models/engine"
+	"github.com/gpupool/gpupool/internal/models/resolve"
 	"github.com/gpupool/gpupool/internal/models/schedule/event"
 	"github.com/gpupool/gpupool/internal/models/sharedctx"
 	"github.com/gpupool/gpupool/internal/models/slo"
@@ -24,10 +25,10 @@ type exchange struct {
 	r             *http.Request
 	caller        Caller
 	admitted      *admission
-	model         *endpoint.Model // nil until the body is read, unless modelInPath is set
-	selection     *selection      // nil unless the request names a selector; model is then one of its targets
-	modelInPath   string          // the model's name, if the URL is /models/NAME/... or /upstream/NAME/...
-	path          string          // the escaped URL path to request from the engine
+	model         *resolve.Model // nil until the body is read, unless modelInPath is set
+	selection     *selection     // nil unless the request names a selector; model is then one of its targets
+	modelInPath   string         // the model's name, if the URL is /models/NAME/... or /upstream/NAME/...
+	path          string         // the escaped URL path to request from the engine
 	req           request
 	reservedBytes int64  // the request body's part of the gateway's memory budget
 	worker        uint64 // the required worker, if any; after dispatch, the actual one
@@ -45,7 +46,7 @@ type exchange struct {
 	contextRequest sharedctx.Request
 	promptEstimate int
 	claim          *sharedctx.Claim // nil for any other engine
-	lengthChecked  *endpoint.Model  // see checkWhileQueued
+	lengthChecked  *resolve.Model   // see checkWhileQueued
 	alone          bool             // the request has collided with others
 
 	// These depend on the engine that has the request.

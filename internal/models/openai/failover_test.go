@@ -13,6 +13,8 @@ import (
 
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/models/endpoint"
+	"github.com/gpupool/gpupool/internal/models/resolve"
+	"github.com/gpupool/gpupool/internal/models/resolve/resolvetest"
 	"github.com/gpupool/gpupool/internal/models/schedule"
 )
 
@@ -22,7 +24,7 @@ func formerLeader(t *testing.T) (*Gateway, *[]Usage) {
 	ended, end := context.WithCancel(t.Context())
 	end()
 	e.Run(ended)
-	e.ReplaceModels([]endpoint.Model{{ModelSpec: apitype.ModelSpec{Name: "m"}}})
+	e.ReplaceModels(resolvetest.Complete(resolve.Model{ModelSpec: apitype.ModelSpec{Name: "m"}}))
 	return &Gateway{Endpoint: e, Limits: &Limits{}, Dir: t.TempDir(), Account: func(_ Caller, u Usage) { *recorded = append(*recorded, u) }}, recorded
 }
 

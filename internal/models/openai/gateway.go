@@ -19,7 +19,9 @@ import (
 
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/fsutil"
+	"github.com/gpupool/gpupool/internal/models/cachescope"
 	"github.com/gpupool/gpupool/internal/models/endpoint"
+	"github.com/gpupool/gpupool/internal/models/resolve"
 	"github.com/gpupool/gpupool/internal/models/schedule/event"
 )
 
@@ -36,7 +38,7 @@ type Caller struct {
 	IsInvalid    func() bool // the key has expired, or was rotated or revoked, so a waiting request must not start; may be nil
 	IsRevoked    func() bool // a running answer must end too; may be nil
 
-	Call endpoint.Call // set by the gateway, for each request
+	Call cachescope.Call // set by the gateway, for each request
 
 	// The limits of an inference key. Zero values mean none.
 	Models                             []string // names or aliases
@@ -45,13 +47,13 @@ type Caller struct {
 
 // Allows reports whether the caller's key is good for a model under one of its names. The plain names stand for each
 // other. An alias with a preset or an adapter stands only for itself, so that a key for it cannot escape those.
-func (c Caller) Allows(m *endpoint.Model, name string) bool {
+func (c Caller) Allows(m *resolve.Model, name string) bool {
 	return len(c.Models) == 0 || slices.Contains(c.Models, name) || m.IsPlainName(name) && slices.ContainsFunc(c.Models, m.IsPlainName)
 }
 
 // Allows is Caller.Allows for the model that has a name or alias now.
 func (g *Gateway) Allows(c Caller, name string) bool {
-	return c.Allows(cmp.Or(g.Endpoint.Catalogue().Find(name, ""), &endpoint.Model{}), name)
+	return c.Allows(cmp.Or(g.Endpoint.Catalogue().Find(name, ""), &resolve.Model{}), name)
 }
 
 // scope is the tenant whose models the caller may use; "" means all.
@@ -81,8 +83,8 @@ type Gateway struct {
 	// Secret is the key from which cache salts are derived. It must outlive the server, as the engines do.
 	Secret []byte
 
-	// AddScope stores a caller's Call with a model with endpoint.Model.TracksScopes, and returns once the Endpoint knows.
-	// AddTemplate does so for a chat template; see endpoint.Scopes.WithTemplate. They may be nil.
+	// AddScope stores a caller's Call with a model with resolve.Model.TracksScopes, and returns once the Endpoint knows.
+	// AddTemplate does so for a chat template; see cachescope.Record.WithTemplate. They may be nil.
 	AddScope    func(ctx context.Context, model string, c Caller) error
 	AddTemplate func(ctx context.Context, model, launchID, template string) error
 
@@ -246,7 +248,7 @@ func (x *exchange) recordRejection(err error) {
 }
 
 // requestedModel is the model that the client named, which may be a selector.
-func (x *exchange) requestedModel() *endpoint.Model {
+func (x *exchange) requestedModel() *resolve.Model {
 	if x.selection != nil {
 		return x.selection.Selector
 	}
@@ -311,7 +313,7 @@ func (x *exchange) checkNameInBody() error {
 }
 
 // baseOf returns the named model or, if that is a LoRA adapter, its base model. It returns nil for an unknown name.
-func (g *Gateway) baseOf(name string) *endpoint.Model {
+func (g *Gateway) baseOf(name string) *resolve.Model {
 	all := g.Endpoint.Catalogue()
 	m := all.Find(name, "")
 	if m != nil && m.Base != "" {
@@ -321,14 +323,14 @@ func (g *Gateway) baseOf(name string) *endpoint.Model {
 }
 
 // visibleModel returns the model with a name or alias if the caller may use it, or nil.
-func (g *Gateway) visibleModel(name string, c Caller) *endpoint.Model {
+func (g *Gateway) visibleModel(name string, c Caller) *resolve.Model {
 	if m := g.Endpoint.Catalogue().Find(name, c.scope()); m != nil && c.Allows(m, name) {
 		return m
 	}
 	return nil
 }
 
-func (g *Gateway) findModel(name string, c Caller) (*endpoint.Model, error) {
+func (g *Gateway) findModel(name string, c Caller) (*resolve.Model, error) {
 	if name == "" {
 		return nil, &Error{
 			Status:  http.StatusBadRequest,
@@ -367,7 +369,7 @@ func (g *Gateway) availableModelsHint(c Caller) string {
 	var names []string
 	for _, m := range g.Endpoint.Catalogue().All {
 		own := append([]string{m.Name}, m.Aliases...)
-		if i := slices.IndexFunc(own, func(name string) bool { return c.Allows(m, name) }); i >= 0 && m.AllowsTenant(c.scope()) && !m.Unlisted {
+		if i := slices.IndexFunc(own, func(name string) bool { return c.Allows(m, name) }); i >= 0 && g.Endpoint.Catalogue().Allows(m, c.scope()) && !m.Unlisted {
 			names = append(names, own[i])
 		}
 	}

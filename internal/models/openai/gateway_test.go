@@ -15,6 +15,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/models/endpoint"
 	"github.com/gpupool/gpupool/internal/models/openai"
+	"github.com/gpupool/gpupool/internal/models/resolve"
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 )
 
@@ -161,7 +162,7 @@ func TestClientLeaves(t *testing.T) {
 
 // TestRestart: a server that starts again finds its engines alive, and streams of the one before end with an error.
 func TestRestart(t *testing.T) {
-	models := []endpoint.Model{model("a"), model("b")}
+	models := []resolve.Model{model("a"), model("b")}
 	w := start(t, 2, models...)
 	before := map[string]int{"a": w.state("a").PID, "b": w.state("b").PID}
 	resp := w.open(t.Context(), "/v1/chat/completions", `{"model":"a","stream":true,"user":"hang"}`)
@@ -185,7 +186,7 @@ func TestRestart(t *testing.T) {
 
 // TestManyAtOnce: 200 clients ask ten models on three slices, and each is answered.
 func TestManyAtOnce(t *testing.T) {
-	var models []endpoint.Model
+	var models []resolve.Model
 	for i := range 10 {
 		models = append(models, model(fmt.Sprint("m", i)))
 	}

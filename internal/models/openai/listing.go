@@ -11,6 +11,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/models/endpoint"
 	"github.com/gpupool/gpupool/internal/models/engine"
+	"github.com/gpupool/gpupool/internal/models/resolve"
 )
 
 // listing is an engine's response to GET /v1/models.
@@ -18,7 +19,7 @@ type listing struct {
 	names         []string // its base model comes first
 	contextLength int      // tokens; 0 means unknown
 	dialect       engine.Dialect
-	model         *endpoint.Model
+	model         *resolve.Model
 }
 
 // listings caches the listing of each engine, and keeps the latest one of each model.
@@ -31,7 +32,7 @@ type listings struct {
 // maxListings bounds the cache, since entries are not removed when an engine exits.
 const maxListings = 4096
 
-func (l *listings) get(ctx context.Context, e endpoint.Engine, m *endpoint.Model) *listing {
+func (l *listings) get(ctx context.Context, e endpoint.Engine, m *resolve.Model) *listing {
 	l.mu.Lock()
 	list := l.byEngine[e.Instance]
 	l.mu.Unlock()
@@ -95,7 +96,7 @@ func (g *Gateway) ContextLength(name string) int {
 	g.listings.mu.Lock()
 	defer g.listings.mu.Unlock()
 	list := g.listings.byModel[m.Name]
-	if list == nil || !slices.Equal(list.model.Command, m.Command) || !slices.Equal(list.model.Env, m.Env) {
+	if list == nil || !slices.Equal(list.model.Launching.Command, m.Launching.Command) || !slices.Equal(list.model.Launching.Env, m.Launching.Env) {
 		return 0
 	}
 	return list.contextLength

@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/gpupool/gpupool/internal/models/cachescope"
 	"github.com/gpupool/gpupool/internal/models/endpoint"
 	"github.com/gpupool/gpupool/internal/models/engine"
 )
@@ -37,8 +38,8 @@ func (x *exchange) addMark(body object, e endpoint.Engine) {
 	if !m.MarksChats {
 		return
 	}
-	if separation := x.gateway.slots.get(e.Instance, x.gateway.Endpoint).launch.Separation; separation != endpoint.Marked {
-		if separation == endpoint.Bare && m.Scopes.Tagged && !m.SharesCache {
+	if separation := x.gateway.slots.get(e.Instance, x.gateway.Endpoint).launch.Separation; separation != cachescope.Marked {
+		if separation == cachescope.Bare && m.Scopes.Tagged && !m.SharesCache {
 			delete(body.fields, "n_cache_reuse") // It would look for the prompt behind the operators' tag.
 		}
 		return
@@ -85,7 +86,7 @@ func (x *exchange) checkEngine(ctx context.Context, e endpoint.Engine) error {
 
 // inspectMarks completes the request's Call with what only the engine can tell.
 func (x *exchange) inspectMarks(ctx context.Context, s *engineSlots, control engine.LlamaSlots) error {
-	isMarked := s.launch.Separation == endpoint.Marked
+	isMarked := s.launch.Separation == cachescope.Marked
 	if isMarked || !pools(x.path) { // An embedder is never marked.
 		if err := x.learnTemplate(ctx, s, control); err != nil {
 			return err
@@ -99,8 +100,8 @@ func (x *exchange) inspectMarks(ctx context.Context, s *engineSlots, control eng
 		}
 		call.Unmarked = err == nil || asError(err).Status != http.StatusNotFound
 	}
-	isGuarded := isMarked || s.launch.Separation == endpoint.Bare && x.base().Scopes.Tagged
-	if !isGuarded || !call.Unmarked || call.Tenant == endpoint.Operators {
+	isGuarded := isMarked || s.launch.Separation == cachescope.Bare && x.base().Scopes.Tagged
+	if !isGuarded || !call.Unmarked || call.Tenant == cachescope.Operators {
 		return nil
 	}
 	prompts, err := x.readPrompts()
@@ -125,8 +126,8 @@ func (x *exchange) inspectMarks(ctx context.Context, s *engineSlots, control eng
 func (x *exchange) learnTemplate(ctx context.Context, s *engineSlots, control engine.LlamaSlots) (err error) {
 	s.learning.Lock()
 	defer s.learning.Unlock()
-	m, isMarked := x.base(), s.launch.Separation == endpoint.Marked
-	isCurrent := s.launch.ID == endpoint.ParseLaunch(m.Launch).ID
+	m, isMarked := x.base(), s.launch.Separation == cachescope.Marked
+	isCurrent := s.launch.ID == cachescope.ParseLaunch(m.Launching.Launch).ID
 	if s.hasLearned || x.gateway.AddTemplate == nil || !isMarked && (!isCurrent || m.Scopes.KnowsTemplate(s.launch.ID)) {
 		return nil
 	}

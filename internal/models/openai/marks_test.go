@@ -6,20 +6,20 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/gpupool/gpupool/internal/models/endpoint"
+	"github.com/gpupool/gpupool/internal/models/cachescope"
 	"github.com/gpupool/gpupool/internal/site/unittest"
 )
 
-func llamaGateway(t *testing.T, scopes endpoint.Scopes, separation endpoint.Separation) *Gateway {
+func llamaGateway(t *testing.T, scopes cachescope.Record, separation cachescope.Separation) *Gateway {
 	m := ofKind("llama.cpp")
 	m.TracksScopes, m.MarksChats, m.Scopes = true, true, scopes
 	g := gatewayOf(t, m)
-	g.slots.byInstance = map[string]*engineSlots{"": {launch: endpoint.Launch{Separation: separation}}}
+	g.slots.byInstance = map[string]*engineSlots{"": {launch: cachescope.Launch{Separation: separation}}}
 	return g
 }
 
 func TestNoBodyUndoesItsMark(t *testing.T) {
-	g, ann := llamaGateway(t, endpoint.Scopes{Several: true, ByTenant: true}, endpoint.Marked), Caller{Tenant: "default", Key: "1"}
+	g, ann := llamaGateway(t, cachescope.Record{Several: true, ByTenant: true}, cachescope.Marked), Caller{Tenant: "default", Key: "1"}
 	markOf := func(c Caller, route, body string) string {
 		var kwargs map[string]any
 		unittest.Contains(t, body, json.Unmarshal([]byte(sentField(t, g, c, "m/"+route, body, "chat_template_kwargs")), &kwargs), "")
@@ -43,8 +43,8 @@ func TestNoBodyUndoesItsMark(t *testing.T) {
 
 func TestOnlyAnOperatorBesideATenantIsTagged(t *testing.T) {
 	ann, admin := Caller{Tenant: "ann"}, Caller{Tenant: "default", AllModels: true}
-	alone := llamaGateway(t, endpoint.Scopes{First: endpoint.Operators, ByTenant: true}, endpoint.Bare)
-	beside := llamaGateway(t, endpoint.Scopes{First: ann.TenantScope(), ByTenant: true}, endpoint.Bare)
+	alone := llamaGateway(t, cachescope.Record{First: cachescope.Operators, ByTenant: true}, cachescope.Bare)
+	beside := llamaGateway(t, cachescope.Record{First: ann.TenantScope(), ByTenant: true}, cachescope.Bare)
 	for body, route := range map[string]string{ // ^ stands for the tag.
 		`{"messages":[{"role":"user","content":"^a"},{"role":"user","content":"b"}]}`:                             "v1/chat/completions",
 		`{"messages":[{"content":[{"type":"text","text":"^a"}]}],"tools":[{"function":{"description":"^does"}}]}`: "v1/chat/completions",
@@ -73,7 +73,7 @@ func TestOnlyAnOperatorBesideATenantIsTagged(t *testing.T) {
 func TestNoBodySkipsTheOperatorsTag(t *testing.T) {
 	ann := Caller{Tenant: "ann"}
 	for isTagged, want := range map[bool]string{false: "4", true: ""} {
-		g := llamaGateway(t, endpoint.Scopes{First: ann.TenantScope(), ByTenant: true, Tagged: isTagged}, endpoint.Bare)
+		g := llamaGateway(t, cachescope.Record{First: ann.TenantScope(), ByTenant: true, Tagged: isTagged}, cachescope.Bare)
 		unittest.Equal(t, "n_cache_reuse", sentField(t, g, ann, "m/v1/chat/completions", `{"n_cache_reuse":4}`, "n_cache_reuse"), want)
 	}
 }

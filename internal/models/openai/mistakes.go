@@ -12,8 +12,8 @@ import (
 
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/work"
-	"github.com/gpupool/gpupool/internal/models/endpoint"
 	"github.com/gpupool/gpupool/internal/models/engine"
+	"github.com/gpupool/gpupool/internal/models/resolve"
 )
 
 // This file explains the mistakes of clients, which engines report obscurely or as faults of their own.
@@ -86,7 +86,7 @@ func isPooling(kind string) bool {
 	return kind == apitype.KindEmbedding || kind == apitype.KindReranking
 }
 
-func wrongKind(m *endpoint.Model, needed string) *Error {
+func wrongKind(m *resolve.Model, needed string) *Error {
 	advice := "choose a model of the kind " + needed + " from /v1/models"
 	if route := engine.RouteOf(m.ListedKind); route != "" && m.ListedKind != needed {
 		advice = "call it at " + route + ", or " + advice

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/gpupool/gpupool/internal/models/endpoint"
+	"github.com/gpupool/gpupool/internal/models/resolve"
 	"github.com/gpupool/gpupool/internal/site/unittest"
 )
 
@@ -29,7 +29,7 @@ func TestMistakesAreExplained(t *testing.T) {
 		{"chat", "/v1/chat/completions", "{}", 500, "CUDA error: a secret prompt", ""},
 		{"embedding", "/v1/chat/completions", "{}", 503, "Loading model", ""},
 	} {
-		x := &exchange{r: httptest.NewRequest(http.MethodPost, c.path, nil), path: c.path, model: &endpoint.Model{ListedKind: c.kind}}
+		x := &exchange{r: httptest.NewRequest(http.MethodPost, c.path, nil), path: c.path, model: &resolve.Model{ListedKind: c.kind}}
 		x.req.json, _ = parseObject([]byte(c.request))
 		resp := &http.Response{StatusCode: c.status, Body: io.NopCloser(strings.NewReader(c.text))}
 		e := x.mistakeIn(resp)

@@ -15,6 +15,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/endpoint"
+	"github.com/gpupool/gpupool/internal/models/resolve"
 	"github.com/gpupool/gpupool/internal/site/unittest"
 )
 
@@ -27,7 +28,7 @@ func TestDocumentAfterKeepAlives(t *testing.T) {
 		{http.StatusBadRequest, `{"detail": "too long"}`, "too long"},
 		{http.StatusOK, "<html>", "expected an event stream"},
 	} {
-		x := &exchange{released: true, model: &endpoint.Model{}}
+		x := &exchange{released: true, model: &resolve.Model{}}
 		x.client = newClient(httptest.NewRecorder(), httptest.NewRequest(http.MethodPost, "/v1/completions", nil), new(atomic.Int64))
 		resp := &http.Response{StatusCode: c.status, Header: http.Header{}, Body: io.NopCloser(strings.NewReader(c.body))}
 		unittest.Contains(t, c.body, x.relayDocument(resp, true), c.want)
@@ -66,7 +67,7 @@ func TestUnavailableEngineIsListedAgain(t *testing.T) {
 	var cache listings
 	e := endpoint.Engine{URL: server.URL, Client: server.Client().Transport}
 	for _, want := range [][]string{nil, {"own"}, {"own"}} {
-		unittest.Equal(t, "names", cache.get(t.Context(), e, &endpoint.Model{}).names, want)
+		unittest.Equal(t, "names", cache.get(t.Context(), e, &resolve.Model{}).names, want)
 	}
 	unittest.Equal(t, "calls", calls.Load(), 2)
 }

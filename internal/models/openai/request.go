@@ -183,7 +183,7 @@ func (x *exchange) prepare() (arrival event.RequestArrived, err error) {
 	// A model that cannot start is still served by an engine that it already has, unless it is a LoRA adapter (m.Base).
 	// The ticket is created only to check for such an engine, and queues nothing. A selector has other targets.
 	if m.UnreadyReason != "" && !x.chooses() && (m.Base != "" || !x.gateway.Endpoint.NewTicket(m, event.RequestArrived{}).HasEngine()) {
-		return arrival, Refusal(work.CodeUnavailable, "model "+m.Name+" cannot start: "+m.WhyUnready(), time.Second)
+		return arrival, Refusal(work.CodeUnavailable, "model "+m.Name+" cannot start: "+x.gateway.Endpoint.WhyUnready(m), time.Second)
 	}
 
 	if !x.mediaInlined {

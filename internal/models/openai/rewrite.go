@@ -12,6 +12,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/models/endpoint"
 	"github.com/gpupool/gpupool/internal/models/engine"
+	"github.com/gpupool/gpupool/internal/models/resolve"
 )
 
 // payload is a body that can be sent more than once.
@@ -26,7 +27,7 @@ func payloadOf(b []byte) payload {
 
 // preset returns the parameter overrides for the requested model name or alias, taken from the body or else from the
 // URL path.
-func (q *request) preset(m *endpoint.Model, modelInPath string) map[string]any {
+func (q *request) preset(m *resolve.Model, modelInPath string) map[string]any {
 	if q.model == m.Name || slices.Contains(m.Aliases, q.model) {
 		return m.Presets[q.model]
 	}
@@ -58,7 +59,7 @@ func (x *exchange) checkPresets(parseErr error) error {
 
 // applyPresets changes a JSON body as the model's definition says, in llama-swap's order: strip, set, and
 // then the preset. Its defaults come after the strip.
-func (q *request) applyPresets(m *endpoint.Model, modelInPath string) {
+func (q *request) applyPresets(m *resolve.Model, modelInPath string) {
 	if q.json.fields == nil {
 		return
 	}

@@ -9,11 +9,12 @@ import (
 
 	"github.com/gpupool/gpupool/internal/models/endpoint"
 	"github.com/gpupool/gpupool/internal/models/engine"
+	"github.com/gpupool/gpupool/internal/models/resolve"
 	"github.com/gpupool/gpupool/internal/site/unittest"
 )
 
 func TestSpilledBodyIsRewritten(t *testing.T) {
-	x := &exchange{gateway: &Gateway{Dir: t.TempDir()}, r: &http.Request{ContentLength: -1}, model: &endpoint.Model{}}
+	x := &exchange{gateway: &Gateway{Dir: t.TempDir()}, r: &http.Request{ContentLength: -1}, model: &resolve.Model{}}
 	defer x.req.close()
 	x.gateway.memory.held.Store(maxTotalHeld)
 	unittest.Contains(t, "read", x.readJSON(strings.NewReader("{}")), "")
@@ -32,7 +33,7 @@ func TestSpilledBodyIsRewritten(t *testing.T) {
 
 func TestBaseModelNeverAnswersForAnAdapter(t *testing.T) {
 	for path, want := range map[string]string{"/v1/embeddings": "with the base model", "/v1/completions": "the body must be a JSON object"} {
-		x := &exchange{path: path, model: &endpoint.Model{}, req: request{raw: []byte("not JSON")}}
+		x := &exchange{path: path, model: &resolve.Model{}, req: request{raw: []byte("not JSON")}}
 		_, err := x.rewrite(endpoint.Engine{Kind: "llama.cpp", Adapter: &engine.LoadedAdapter{}, LoRA: engine.LoRA{Slots: 1}}, &listing{})
 		unittest.Contains(t, path, err, want)
 	}

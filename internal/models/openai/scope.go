@@ -10,8 +10,9 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/gpupool/gpupool/internal/models/endpoint"
+	"github.com/gpupool/gpupool/internal/models/cachescope"
 	"github.com/gpupool/gpupool/internal/models/engine"
+	"github.com/gpupool/gpupool/internal/models/resolve"
 	"github.com/gpupool/gpupool/internal/models/slots"
 )
 
@@ -32,7 +33,7 @@ func (c Caller) ownKey() string {
 // TenantScope identifies the callers who share the prefix cache of a llama.cpp. It is stored.
 func (c Caller) TenantScope() string {
 	if c.AllModels {
-		return endpoint.Operators
+		return cachescope.Operators
 	}
 	return Caller{Tenant: c.Tenant, TenantCreated: c.TenantCreated}.CacheScope()
 }
@@ -94,7 +95,7 @@ func (x *exchange) kind() engine.Kind {
 }
 
 // base is the model whose engines serve the request.
-func (x *exchange) base() *endpoint.Model {
+func (x *exchange) base() *resolve.Model {
 	if m := x.gateway.baseOf(x.model.Name); m != nil {
 		return m
 	}
@@ -113,8 +114,8 @@ func (x *exchange) isolate(body object, rules engine.Isolation) {
 	if !takesSalt || !readsPrompt(x.path) {
 		return
 	}
-	if _, isPreset := x.req.preset(x.model, x.modelInPath)[endpoint.CacheSalt]; !isPreset && !x.model.DecidesCacheSalt() {
-		body.fields[endpoint.CacheSalt] = x.scoped(body.fields[endpoint.CacheSalt])
+	if _, isPreset := x.req.preset(x.model, x.modelInPath)[cachescope.SaltField]; !isPreset && !x.model.DecidesCacheSalt() {
+		body.fields[cachescope.SaltField] = x.scoped(body.fields[cachescope.SaltField])
 	}
 }
 
@@ -124,10 +125,10 @@ func (x *exchange) describeCall() {
 	if x.slotRequest = (slots.Request{}); m.MarksChats {
 		x.describeSlotRequest()
 	}
-	if c.Call = (endpoint.Call{}); !readsPrompt(x.path) {
+	if c.Call = (cachescope.Call{}); !readsPrompt(x.path) {
 		return
 	}
-	c.Call = endpoint.Call{Scope: c.CacheScope(), Tenant: c.TenantScope(), Pools: pools(x.path), Unmarked: takesPlainPrompts(x.path)}
+	c.Call = cachescope.Call{Scope: c.CacheScope(), Tenant: c.TenantScope(), Pools: pools(x.path), Unmarked: takesPlainPrompts(x.path)}
 	if !m.MarksChats || q.json.fields == nil {
 		return
 	}

@@ -12,19 +12,21 @@ import (
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/models/endpoint"
 	"github.com/gpupool/gpupool/internal/models/engine"
+	"github.com/gpupool/gpupool/internal/models/resolve"
+	"github.com/gpupool/gpupool/internal/models/resolve/resolvetest"
 	"github.com/gpupool/gpupool/internal/site/unittest"
 )
 
 // gatewayOf serves one model, named m, without any engine.
-func gatewayOf(t testing.TB, m endpoint.Model) *Gateway {
+func gatewayOf(t testing.TB, m resolve.Model) *Gateway {
 	m.Name = "m"
 	g := &Gateway{Endpoint: endpoint.New(endpoint.Options{}), Limits: &Limits{}, Dir: t.TempDir(), Secret: []byte("secret")}
-	g.Endpoint.ReplaceModels([]endpoint.Model{m})
+	g.Endpoint.ReplaceModels(resolvetest.Complete(m))
 	return g
 }
 
-func ofKind(kind string) endpoint.Model {
-	return endpoint.Model{ModelSpec: apitype.ModelSpec{Engine: kind}}
+func ofKind(kind string) resolve.Model {
+	return resolve.Model{ModelSpec: apitype.ModelSpec{Engine: kind}}
 }
 
 // sent returns the body that an engine would get for a request to /models/NAME/PATH.
@@ -101,7 +103,7 @@ func TestSaltIsLeftAlone(t *testing.T) {
 	sets, strips, preset := ofKind("vllm"), ofKind("vllm"), ofKind("vllm")
 	sets.SetParams, strips.StripParams = map[string]any{"cache_salt": "all"}, []string{"cache_salt"}
 	preset.Presets = map[string]map[string]any{"m": {"cache_salt": "team"}}
-	for want, m := range map[string]endpoint.Model{`"all"`: sets, "": strips, `"team"`: preset, `"own"`: ofKind("command")} {
+	for want, m := range map[string]resolve.Model{`"all"`: sets, "": strips, `"team"`: preset, `"own"`: ofKind("command")} {
 		unittest.Equal(t, "salt", sentField(t, gatewayOf(t, m), Caller{}, "m/v1/completions", `{"cache_salt":"own"}`, "cache_salt"), want)
 	}
 	unittest.Equal(t, "/tokenize", sentField(t, gatewayOf(t, ofKind("vllm")), Caller{}, "m/tokenize", `{}`, "cache_salt"), "")

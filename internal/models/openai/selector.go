@@ -18,6 +18,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/endpoint"
 	"github.com/gpupool/gpupool/internal/models/engine"
+	"github.com/gpupool/gpupool/internal/models/resolve"
 	"github.com/gpupool/gpupool/internal/models/selector"
 )
 
@@ -56,7 +57,7 @@ func selectorServes(escaped string) bool {
 	return generatesText(escaped) || isResponsesPath(escaped) || path.Base(escaped) == "count_tokens"
 }
 
-func notForSelectors(m *endpoint.Model) *Error {
+func notForSelectors(m *resolve.Model) *Error {
 	text := "model " + m.Name + " is a selector, which serves only JSON requests that generate text or count tokens, " +
 		"such as POST /v1/chat/completions: for this route, name one of its targets"
 	return &Error{Status: http.StatusBadRequest, Code: "wrong_model_kind", Param: "model", Message: text, cause: text}
@@ -81,7 +82,7 @@ func (x *exchange) routeSelector(stored storedResponse) error {
 }
 
 // storingTarget returns the target of a selector that has the name in a stored response, or else another name of that model.
-func storingTarget(all *endpoint.Catalogue, m *endpoint.Model, tenant, name string) (found endpoint.Target) {
+func storingTarget(all *endpoint.Catalogue, m *resolve.Model, tenant, name string) (found endpoint.Target) {
 	owner := all.FindTarget(name, tenant)
 	for _, target := range m.AllTargets() {
 		if owner != nil && all.FindTarget(target, tenant) == owner && (found.Model == nil || target == name) {
@@ -91,7 +92,7 @@ func storingTarget(all *endpoint.Catalogue, m *endpoint.Model, tenant, name stri
 	return found
 }
 
-func noTarget(m *endpoint.Model) *Error {
+func noTarget(m *resolve.Model) *Error {
 	return &Error{
 		Status: http.StatusNotFound, Param: "model", Code: "model_not_found",
 		Message: "selector " + m.Name + " has no target that this request can use: an operator sees why with gpupool models show " + m.Name,
@@ -252,7 +253,7 @@ func (x *exchange) ruledOut(e *Error) []string {
 }
 
 // contextOf returns a model's context length in tokens, or 0 if that is unknown.
-func (g *Gateway) contextOf(m *endpoint.Model) int {
+func (g *Gateway) contextOf(m *resolve.Model) int {
 	if m == nil {
 		return 0
 	}

@@ -9,7 +9,10 @@ import (
 	"testing"
 
 	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/models/cachescope"
 	"github.com/gpupool/gpupool/internal/models/endpoint"
+	"github.com/gpupool/gpupool/internal/models/resolve"
+	"github.com/gpupool/gpupool/internal/models/resolve/resolvetest"
 	"github.com/gpupool/gpupool/internal/site/unittest"
 )
 
@@ -17,10 +20,10 @@ func TestSuccessorGetsASelectorsRequestAsItCame(t *testing.T) {
 	echo := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { _, _ = io.CopyN(w, r.Body, r.ContentLength) })
 	for _, size := range []int{1, maxHeldBody} {
 		g, recorded := formerLeader(t)
-		g.Endpoint.ReplaceModels([]endpoint.Model{
-			{ModelSpec: apitype.ModelSpec{Name: "chat", Targets: []string{"m"}}},
-			{ModelSpec: apitype.ModelSpec{Name: "m", Engine: "vllm", SetParams: map[string]any{"top_k": 1}, StripParams: []string{"seed"}}},
-		})
+		g.Endpoint.ReplaceModels(resolvetest.Complete(
+			resolve.Model{ModelSpec: apitype.ModelSpec{Name: "chat", Targets: []string{"m"}}},
+			resolve.Model{ModelSpec: apitype.ModelSpec{Name: "m", Engine: "vllm", SetParams: map[string]any{"top_k": 1}, StripParams: []string{"seed"}}},
+		))
 		w, body := httptest.NewRecorder(), `{"model": "chat", "seed": 1, "prompt": "`+strings.Repeat("a", size)+`"}`
 		g.ServeInference(w, failoverRequest(t, Failover{Successor: echo}, body), Caller{})
 		if w.Body.String() != body || len(*recorded) > 0 {
@@ -48,7 +51,7 @@ func saltsSent(t *testing.T, g *Gateway, c Caller, body string, targets ...strin
 		unittest.Contains(t, "rewrite", err, "")
 		var fields map[string]any
 		unittest.Contains(t, "Decode", json.NewDecoder(p.open()).Decode(&fields), "")
-		salt, _ := fields[endpoint.CacheSalt].(string)
+		salt, _ := fields[cachescope.SaltField].(string)
 		salts = append(salts, salt)
 	}
 	return salts
@@ -56,13 +59,13 @@ func saltsSent(t *testing.T, g *Gateway, c Caller, body string, targets ...strin
 
 func TestEachTargetSaltsAsForADirectRequest(t *testing.T) {
 	g, targets := gatewayOf(t, ofKind("vllm")), []string{"shares", "vllm", "command", "sglang"}
-	g.Endpoint.ReplaceModels([]endpoint.Model{
-		{ModelSpec: apitype.ModelSpec{Name: "chat", Targets: targets}},
-		{ModelSpec: apitype.ModelSpec{Name: "shares", Engine: "vllm", SetParams: map[string]any{endpoint.CacheSalt: "all"}}},
-		{ModelSpec: apitype.ModelSpec{Name: "vllm", Engine: "vllm", DefaultParams: map[string]any{endpoint.CacheSalt: "default"}}},
-		{ModelSpec: apitype.ModelSpec{Name: "command", Engine: "command"}},
-		{ModelSpec: apitype.ModelSpec{Name: "sglang", Engine: "sglang"}},
-	})
+	g.Endpoint.ReplaceModels(resolvetest.Complete(
+		resolve.Model{ModelSpec: apitype.ModelSpec{Name: "chat", Targets: targets}},
+		resolve.Model{ModelSpec: apitype.ModelSpec{Name: "shares", Engine: "vllm", SetParams: map[string]any{cachescope.SaltField: "all"}}},
+		resolve.Model{ModelSpec: apitype.ModelSpec{Name: "vllm", Engine: "vllm", DefaultParams: map[string]any{cachescope.SaltField: "default"}}},
+		resolve.Model{ModelSpec: apitype.ModelSpec{Name: "command", Engine: "command"}},
+		resolve.Model{ModelSpec: apitype.ModelSpec{Name: "sglang", Engine: "sglang"}},
+	))
 	for _, fields := range []string{`"prompt":"a"}`, `"cache_salt":"own"}`, `"prompt":"` + strings.Repeat("a ", maxHeldBody) + `"}`} {
 		byTenant := map[string][]string{}
 		for _, tenant := range []string{"ann", "bob"} {

@@ -15,7 +15,8 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/client/apitype"
-	"github.com/gpupool/gpupool/internal/models/endpoint"
+	"github.com/gpupool/gpupool/internal/models/resolve"
+	"github.com/gpupool/gpupool/internal/models/resolve/resolvetest"
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 	"github.com/gpupool/gpupool/internal/site/unittest"
 )
@@ -79,14 +80,14 @@ func targetDouble(name, hold string) {
 }
 
 // target defines a model of targetDouble, with a pool of its own.
-func target(name string) endpoint.Model {
+func target(name string) resolve.Model {
 	m := model(name)
-	m.Env, m.Class.Pool = []string{"TARGET_DOUBLE=" + name}, name
+	m.Env, m.Scheduling.Workers.Pool = []string{"TARGET_DOUBLE=" + name}, name
 	return m
 }
 
 // held returns a target whose start hangs until release is called.
-func held(t *testing.T, name string) (m endpoint.Model, release func()) {
+func held(t *testing.T, name string) (m resolve.Model, release func()) {
 	m, hold := target(name), filepath.Join(t.TempDir(), "hold")
 	unittest.Contains(t, "WriteFile", os.WriteFile(hold, nil, 0o600), "")
 	m.Env = append(m.Env, "HOLD="+hold)
@@ -94,8 +95,8 @@ func held(t *testing.T, name string) (m endpoint.Model, release func()) {
 }
 
 // selectorOf defines the selector "chat".
-func selectorOf(patience string, targets ...string) endpoint.Model {
-	return endpoint.Model{ModelSpec: apitype.ModelSpec{Name: "chat", Targets: targets, Patience: patience}}
+func selectorOf(patience string, targets ...string) resolve.Model {
+	return resolve.Model{ModelSpec: apitype.ModelSpec{Name: "chat", Targets: targets, Patience: patience}}
 }
 
 // wake has each model answer a request that names it.
@@ -182,7 +183,7 @@ func TestSelectorFallsBackFromAnErrorWithStatus200(t *testing.T) {
 }
 
 func TestLongPromptGoesToALongerContext(t *testing.T) {
-	models := []endpoint.Model{selectorOf("none", "small", "same", "big", "tiny")}
+	models := []resolve.Model{selectorOf("none", "small", "same", "big", "tiny")}
 	for name, tokens := range map[string]int{"small": 4096, "same": 4096, "big": 8192, "tiny": 2048} {
 		m := target(name)
 		m.ListedContext = tokens
@@ -430,7 +431,7 @@ func TestStoredResponseStaysWithItsEngine(t *testing.T) {
 	unittest.Equal(t, "after a failure", outcome, "429 small")
 	unittest.Equal(t, "another tenant", w.call("POST /v1/responses", followUp, "Authorization", "Bearer bob").status, http.StatusNotFound)
 
-	w.gateway.Endpoint.ReplaceModels([]endpoint.Model{selectorOf("none", "big"), big, small})
+	w.gateway.Endpoint.ReplaceModels(resolvetest.Complete(selectorOf("none", "big"), big, small))
 	unittest.Equal(t, "its target has left", w.call("POST /v1/responses", followUp).status, http.StatusNotFound)
 	unittest.Equal(t, "fetched by the selector's key", w.call("GET /v1/responses/resp_small", "", "X-Key-For", "chat").status, http.StatusNotFound)
 	unittest.Equal(t, "fetched by another", w.call("GET /v1/responses/resp_small", "").status, http.StatusOK)

@@ -81,7 +81,7 @@ func (x *exchange) claimContext(ctx context.Context, e endpoint.Engine, list *li
 		kind, _ := engine.Find(e.Kind) // An unknown kind does not start.
 		o := kind.Options(e.Command, e.Env)
 		size := o.SharedTokens(e.KVTokens, list.contextLength)
-		if size == 0 || x.base().Memory.NoKV {
+		if size == 0 || x.base().Scheduling.Memory.NoKV {
 			size = math.MaxInt // Everything fits, and only the engine's error makes a request run alone.
 		}
 		s.ledger, s.maxTokens = sharedctx.New(size, control.Busy), o.MaxTokens

@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/models/cachescope"
 	"github.com/gpupool/gpupool/internal/models/endpoint"
 	"github.com/gpupool/gpupool/internal/models/engine"
 	"github.com/gpupool/gpupool/internal/models/sharedctx"
@@ -24,7 +25,7 @@ type engineSlots struct {
 	ledger     *sharedctx.Ledger
 	maxTokens  int // see engine.Options
 
-	launch endpoint.Launch
+	launch cachescope.Launch
 
 	learning   sync.Mutex
 	hasLearned bool   // see learnTemplate

@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/gpupool/gpupool/internal/models/endpoint"
+	"github.com/gpupool/gpupool/internal/models/cachescope"
 	"github.com/gpupool/gpupool/internal/site/unittest"
 )
 
@@ -30,7 +30,7 @@ func slotRoutes() {
 
 func TestSlowReaderKeepsNoSlot(t *testing.T) {
 	m := model("slots")
-	m.Launch = endpoint.Launch{Separation: endpoint.Steered}.String()
+	m.Launching.Launch = cachescope.Launch{Separation: cachescope.Steered}.String()
 	w := start(t, 1, m)
 	conn, err := new(net.Dialer).DialContext(t.Context(), "tcp", strings.TrimPrefix(w.url, "http://"))
 	unittest.Contains(t, "connecting", err, "")
@@ -80,7 +80,7 @@ func busySlotRoutes() {
 
 func TestNoCopyFromAnotherTenantsBusySlot(t *testing.T) {
 	m := model("busy-slots")
-	m.Launch, m.MarksChats = endpoint.Launch{Separation: endpoint.Steered}.String(), true
+	m.Launching.Launch, m.MarksChats = cachescope.Launch{Separation: cachescope.Steered}.String(), true
 	w := start(t, 1, m)
 	complete := func(tenant string, stream bool) string {
 		body := fmt.Sprintf(`{"model":"busy-slots","prompt":"secret","cache_prompt":true,"stream":%t}`, stream)

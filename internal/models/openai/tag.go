@@ -5,7 +5,8 @@ import (
 	"slices"
 
 	"github.com/gpupool/gpupool/client/apitype"
-	"github.com/gpupool/gpupool/internal/models/endpoint"
+	"github.com/gpupool/gpupool/internal/models/cachescope"
+	"github.com/gpupool/gpupool/internal/models/resolve"
 )
 
 // An operator who tests a tenant's llama.cpp must neither cost it a restart nor leave a prompt that it could confirm. A bare
@@ -33,19 +34,19 @@ func hasTag(body []byte) bool {
 
 // needsTag reports whether an operator's request to a llama.cpp would otherwise count as that of a further tenant, now or
 // once a tenant calls. Operators who have a model to themselves get it as it is, except in gpupool's own chats.
-func (x *exchange) needsTag(m *endpoint.Model) bool {
+func (x *exchange) needsTag(m *resolve.Model) bool {
 	s := m.Scopes
 	switch {
 	case m.SharesCache, !generatesText(x.path):
 		return false
 	case s.Several: // Operators have a mark, or slots, of their own.
-		return x.caller.Call.Unmarked && endpoint.ParseLaunch(m.Launch).Separation == endpoint.Marked
+		return x.caller.Call.Unmarked && cachescope.ParseLaunch(m.Launching.Launch).Separation == cachescope.Marked
 	case !s.ByTenant && s.First == x.caller.CacheScope(): // The record has yet to be converted.
 		return false
 	case s.First == "":
 		return x.r.Header.Get(apitype.HeaderTest) != ""
 	}
-	return s.First != endpoint.Operators
+	return s.First != cachescope.Operators
 }
 
 // addTag puts the tag before the first text of a body, and reports whether it has one.

@@ -20,6 +20,8 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/endpoint"
 	"github.com/gpupool/gpupool/internal/models/openai"
+	"github.com/gpupool/gpupool/internal/models/resolve"
+	"github.com/gpupool/gpupool/internal/models/resolve/resolvetest"
 	"github.com/gpupool/gpupool/internal/models/schedule"
 	"github.com/gpupool/gpupool/internal/models/worker"
 	"github.com/gpupool/gpupool/internal/site/runner"
@@ -52,7 +54,7 @@ type world struct {
 	gateway *openai.Gateway
 }
 
-func start(t testing.TB, n int, models ...endpoint.Model) *world {
+func start(t testing.TB, n int, models ...resolve.Model) *world {
 	w := &world{t: t, dir: t.TempDir(), pool: &pool{n: n, changed: make(chan struct{})}, used: make(chan openai.Usage, 10_000), limits: &openai.Limits{}}
 	t.Cleanup(w.pool.end)
 	w.serve(models...)
@@ -63,7 +65,7 @@ func start(t testing.TB, n int, models ...endpoint.Model) *world {
 func (w *world) RecordUsage(u openai.Usage) { w.used <- u }
 
 // serve starts an endpoint, as a starting server does.
-func (w *world) serve(models ...endpoint.Model) {
+func (w *world) serve(models ...resolve.Model) {
 	log := slog.New(slog.DiscardHandler)
 	if testing.Verbose() {
 		log = slog.New(slog.NewTextHandler(w.t.Output(), &slog.HandlerOptions{Level: slog.LevelDebug}))
@@ -72,7 +74,7 @@ func (w *world) serve(models ...endpoint.Model) {
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := make(chan struct{})
 	go func() { defer close(ended); e.Run(ctx) }()
-	e.ReplaceModels(models)
+	e.ReplaceModels(resolvetest.Complete(models...))
 	g := &openai.Gateway{Endpoint: e, Limits: w.limits, Recorder: w, Log: log, Dir: w.dir}
 	w.gateway = g
 	mux := http.NewServeMux()
@@ -95,9 +97,10 @@ func callerOf(r *http.Request) openai.Caller {
 }
 
 // model defines a model that the mock engine serves.
-func model(name string) endpoint.Model {
+func model(name string) resolve.Model {
 	spec := apitype.ModelSpec{Name: name, Engine: "command", Command: []string{os.Args[0]}, Env: []string{"ENGINE_DOUBLE=" + name}}
-	return endpoint.Model{ModelSpec: spec, EngineAPIKey: "k", Class: endpoint.Class{Request: work.Request{GPUs: 1}}, TTFTLimit: time.Minute, ITLLimit: time.Second}
+	return resolve.Model{ModelSpec: spec, Launching: resolve.Launching{APIKey: "k"},
+		Scheduling: resolve.Scheduling{Workers: resolve.Class{Request: work.Request{GPUs: 1}}}, TTFTLimit: time.Minute, ITLLimit: time.Second}
 }
 
 // ask makes a request, and returns the status and the body.

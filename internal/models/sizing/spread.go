@@ -140,3 +140,10 @@ func (in Input) ImbalanceMiB(m cost.Model, gpus []GPU) int64 {
 	}
 	return int64((fullest-1)*float64(mean)) + m.WeightsMiB/int64(max(in.Files.Layers, 16))/2
 }
+
+// Host is a host as models see it.
+type Host struct {
+	GPUs   []GPU
+	MemMiB int64
+	Alone  bool // its pool has no other host with GPUs
+}

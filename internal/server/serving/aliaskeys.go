@@ -10,8 +10,8 @@ import (
 
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/catalog"
-	"github.com/gpupool/gpupool/internal/models/endpoint"
 	"github.com/gpupool/gpupool/internal/models/openai"
+	"github.com/gpupool/gpupool/internal/models/resolve"
 )
 
 // maxNamedKeys is how many keys a warning names.
@@ -136,7 +136,7 @@ func aliasWarnings(before, after []catalog.Model, keys iter.Seq[work.Token]) (wa
 
 // mayUse reports whether a key's limits and its tenant allow a name of one of the models.
 func mayUse(t work.Token, name string, m *catalog.Model, all []catalog.Model) bool {
-	return openai.Caller{Models: t.Models}.Allows(&endpoint.Model{ModelSpec: m.ModelSpec}, name) && catalog.VisibleTo(t.Tenant, all)[m.Name]
+	return openai.Caller{Models: t.Models}.Allows(&resolve.Model{ModelSpec: m.ModelSpec}, name) && catalog.VisibleTo(t.Tenant, all)[m.Name]
 }
 
 // nameKeys gives the number of valid inference keys that match, and the first few. It returns "" if there is none.

@@ -10,10 +10,10 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/models/catalog"
-	"github.com/gpupool/gpupool/internal/models/endpoint"
 	"github.com/gpupool/gpupool/internal/models/engine"
 	"github.com/gpupool/gpupool/internal/models/engine/wrapper"
 	"github.com/gpupool/gpupool/internal/models/inspect"
+	"github.com/gpupool/gpupool/internal/models/resolve"
 )
 
 // capture notes a candidate's files. It notes nothing if their file system does not respond in time.
@@ -24,7 +24,7 @@ func (rs *resolver) capture(ctx context.Context, def *catalog.Model, timeout tim
 	if rs.prober.Hung(timeout, append(engine.Paths(spec.Command, spec.Dir), spec.Adapter, spec.SourcePath)...) != "" {
 		return
 	}
-	seesFiles := def.Base == "" && !def.IsSelector() && rs.runsDirectlyOnServerHost(endpoint.Class{Image: def.Image})
+	seesFiles := def.Base == "" && !def.IsSelector() && rs.server.SeesFilesOf(def.Image)
 	hasTexts, responds := within(ctx, timeout, func() bool { // Most models have none, and need no child process.
 		if !seesFiles {
 			return false
@@ -55,17 +55,17 @@ func (rs *resolver) capture(ctx context.Context, def *catalog.Model, timeout tim
 }
 
 // stampSnapshot notes which snapshot in Hugging Face's cache a command's model ID stands for.
-func stampSnapshot(c *catalog.Captured, m *resolvedModel) {
-	if id := m.options.Source; c.Stamps != nil && !filepath.IsAbs(id) && m.files.Path != "" && id != "" {
+func stampSnapshot(c *catalog.Captured, m *resolve.Model) {
+	if id := m.Options.Source; c.Stamps != nil && !filepath.IsAbs(id) && m.Files.Path != "" && id != "" {
 		c.Stamps = maps.Clone(c.Stamps)
-		c.Stamps[id] = catalog.Digest(m.files.Path)
+		c.Stamps[id] = catalog.Digest(m.Files.Path)
 	}
 }
 
 // openTexts decrypts a revision's texts. If the secret was lost, the engines read the files themselves.
-func (rs *resolver) openTexts(c catalog.Captured) (texts []engine.Text) {
-	for _, t := range c.Texts {
-		if content := rs.keys.open(t.Content); catalog.Digest(content) == c.Stamps[t.Path] {
+func (c keyCipher) openTexts(captured catalog.Captured) (texts []engine.Text) {
+	for _, t := range captured.Texts {
+		if content := c.open(t.Content); catalog.Digest(content) == captured.Stamps[t.Path] {
 			t.Content = []byte(content)
 			texts = append(texts, t)
 		}
@@ -84,7 +84,7 @@ func restamp(ctx context.Context, c catalog.Captured, timeout time.Duration) (ca
 func checkRestorable(ctx context.Context, c catalog.Captured, isServed bool) error {
 	now, responds := restamp(ctx, c, filesTimeout)
 	if !responds {
-		return errReading
+		return resolve.ErrReading
 	}
 	for _, path := range slices.Sorted(maps.Keys(c.Stamps)) {
 		switch {

@@ -14,6 +14,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/catalog"
 	"github.com/gpupool/gpupool/internal/models/modelfile"
+	"github.com/gpupool/gpupool/internal/models/resolve"
 )
 
 // Put adds a model, or replaces its definition. caller is nil unless it is a user of this machine.
@@ -160,7 +161,7 @@ func (s *Serving) Restart(ctx context.Context, name string) error {
 // derive reads a candidate's files, and chooses the command for a source that needs no download.
 func (s *Serving) derive(ctx context.Context, def *catalog.Model) error {
 	if err := def.CheckForm(); err != nil {
-		return invalidModel(def.Name, err)
+		return resolve.Invalid(def.Name, err)
 	}
 	def.Captured = catalog.Captured{}
 	filesAreHere := def.SourcePath != "" || filepath.IsAbs(def.Source) && !s.preparer.inPod(def)
@@ -169,10 +170,10 @@ func (s *Serving) derive(ctx context.Context, def *catalog.Model) error {
 		defer cancel()
 		p, err := s.preparer.prepare(ctx, *def, func(string) {})
 		if err != nil {
-			if d := s.downloadOf(def.Definition); d.Path != "" && d.Path == def.SourcePath && modelfile.IsIncomplete(d.Path) {
+			if d := s.server.DownloadOf(def.Definition); d.Path != "" && d.Path == def.SourcePath && modelfile.IsIncomplete(d.Path) {
 				err = fmt.Errorf("%w; its files are gone, and gpupool models load downloads them again", err)
 			}
-			return invalidModel(def.Name, err).In("source")
+			return resolve.Invalid(def.Name, err).In("source")
 		}
 		def.Prepared = p
 	}

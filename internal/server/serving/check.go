@@ -3,7 +3,6 @@ package serving
 import (
 	"cmp"
 	"context"
-	"errors"
 	"slices"
 	"time"
 
@@ -11,6 +10,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/catalog"
 	"github.com/gpupool/gpupool/internal/models/endpoint"
+	"github.com/gpupool/gpupool/internal/models/resolve"
 )
 
 // filesTimeout limits the time to read and check a model's files when it is added.
@@ -21,14 +21,14 @@ const filesTimeout = 20 * time.Second
 type proposal struct {
 	all      []catalog.Model // for name conflicts; may hold the old version of a changed model
 	affected []catalog.Model
-	models   map[string]*resolvedModel
+	models   map[string]*resolve.Model
 	unusable map[string]error
 }
 
 // propose resolves the affected models without storing them, so that they can be checked.
 func (rs *resolver) propose(all, affected []catalog.Model) proposal {
 	models, unusable := rs.resolveAll(affected)
-	p := proposal{all, affected, make(map[string]*resolvedModel, len(models)), unusable}
+	p := proposal{all, affected, make(map[string]*resolve.Model, len(models)), unusable}
 	for _, d := range models {
 		p.models[d.Name] = d
 	}
@@ -56,11 +56,10 @@ func (rs *resolver) check(ctx context.Context, all, affected []catalog.Model, na
 	p := rs.propose(all, affected)
 	waited := false
 	for _, d := range p.models {
-		stillReadingFiles := errors.Is(d.files.err, errReading)
-		if stillReadingFiles && (slices.Contains(names, d.Name) || slices.Contains(names, d.Base)) {
+		if d.Files.IsPending() && (slices.Contains(names, d.Name) || slices.Contains(names, d.Base)) {
 			waited = true
-			if !d.metadataRead.wait(ctx) {
-				return rs.waitError(d.stored)
+			if !awaitRead(ctx, d.Files) {
+				return rs.waitError(d.Stored)
 			}
 		}
 	}
@@ -82,14 +81,14 @@ func (rs *resolver) check(ctx context.Context, all, affected []catalog.Model, na
 }
 
 // checkFiles refuses a model that would not start on this machine as it is now.
-func (rs *resolver) checkFiles(ctx context.Context, d *resolvedModel) error {
+func (rs *resolver) checkFiles(ctx context.Context, d *resolve.Model) error {
 	result := make(chan error, 1)
-	go func() { result <- cmp.Or(rs.checkFit(d), rs.checkStart(ctx, d)) }()
+	go func() { result <- cmp.Or(d.CheckFit(rs.server), rs.checkStart(ctx, d)) }()
 	select {
 	case err := <-result:
 		return err
 	case <-ctx.Done():
-		return rs.waitError(d.stored)
+		return rs.waitError(d.Stored)
 	}
 }
 
@@ -108,17 +107,17 @@ func (rs *resolver) checkDefinition(p proposal, name string, withAdapters bool) 
 		}
 	}
 	if m.Base == "" {
-		if err := work.ValidateCommand(m.stored.Command, m.Env); err != nil {
+		if err := work.ValidateCommand(m.Stored.Command, m.Launching.Env); err != nil {
 			return err
 		}
 	}
-	if err := p.checkNames(&m.stored); err != nil {
+	if err := p.checkNames(&m.Stored); err != nil {
 		return err
 	}
 	if len(m.NodeSelector) > 0 && rs.Pods == nil {
 		return work.Invalidf("model %s has a node selector, which needs Kubernetes, and this server runs on one machine: leave it out", name)
 	}
-	spec := rs.pool.spec(endpoint.Submission{Class: m.Class})
+	spec := rs.pool.spec(endpoint.Submission{Class: m.Scheduling.Workers})
 	spec.Pool = rs.Loop.PoolOrFirst(spec.Pool)
 	return rs.Loop.CheckFeasible(&spec)
 }
@@ -126,7 +125,7 @@ func (rs *resolver) checkDefinition(p proposal, name string, withAdapters bool) 
 // checkSelectorForm is checkDefinition for a selector. checkTargets does the rest.
 func (p proposal) checkSelectorForm(def *catalog.Model) error {
 	if err := def.CheckForm(); err != nil {
-		return invalidModel(def.Name, err)
+		return resolve.Invalid(def.Name, err)
 	}
 	if i := slices.IndexFunc(p.all, func(x catalog.Model) bool { return x.Base == def.Name && x.Name != def.Name }); i >= 0 {
 		return work.Conflictf("model %s is the base of adapter %s, so it cannot be a selector: remove that first", def.Name, p.all[i].Name)
@@ -159,7 +158,7 @@ func (p proposal) checkNames(def *catalog.Model) error {
 //
 // The engine's command may load adapters too. If the engine's adapters are fixed at start, an alias must not have the
 // name of one of those: requests for the alias would reach the base model, not the adapter.
-func (p proposal) checkAdapters(m *resolvedModel) error {
+func (p proposal) checkAdapters(m *resolve.Model) error {
 	for i := range p.all {
 		x := &p.all[i]
 		if x.Base != m.Name || x.Name == m.Name {
@@ -167,22 +166,18 @@ func (p proposal) checkAdapters(m *resolvedModel) error {
 		}
 		err := p.unusable[x.Name]
 		if adapter := p.models[x.Name]; adapter != nil {
-			err = adapter.files.fatalErr()
+			err = adapter.Files.FatalErr()
 		}
 		if err != nil {
 			return work.Conflictf("model %s would not suit its adapter %s, so remove that first: %s", m.Name, x.Name, err)
 		}
 	}
-	for _, a := range m.options.StaticAdapters {
-		if m.kind.LoRAFixedAtStart && slices.Contains(m.Aliases, a.Name) {
+	for _, a := range m.Options.StaticAdapters {
+		if m.EngineKind.LoRAFixedAtStart && slices.Contains(m.Aliases, a.Name) {
 			return work.Invalidf(
 				"the alias %s does not select the adapter %s in %s: add it with gpupool models add %s --base %s --adapter %s",
 				a.Name, a.Path, m.Engine, a.Name, m.Name, a.Path)
 		}
 	}
 	return nil
-}
-
-func invalidModel(name string, cause error) *work.Error {
-	return work.Invalidf("model %s: %s", name, cause)
 }

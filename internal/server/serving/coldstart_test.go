@@ -5,10 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/gpupool/gpupool/client/apitype"
-	"github.com/gpupool/gpupool/internal/models/cost"
 	"github.com/gpupool/gpupool/internal/models/modelfile/modelfiletest"
-	"github.com/gpupool/gpupool/internal/site/unittest"
 )
 
 func TestColdStartsAreAnnounced(t *testing.T) {
@@ -36,12 +33,4 @@ func TestColdStartsAreAnnounced(t *testing.T) {
 			}
 		}
 	}
-}
-
-func TestMeasuredSleepReplacesTheEstimate(t *testing.T) {
-	var slept, cold resolvedModel
-	slept.Name, cold.Name = "slept", "cold"
-	ledgers := []apitype.ModelGPU{{Engines: []apitype.ModelEngine{{Model: "slept", AsleepMiB: 600}}}}
-	unittest.Equal(t, "measured", asleepMiB(ledgers, &slept), 600)
-	unittest.Equal(t, "mean", asleepMiB(ledgers, &slept, &cold), (600+cost.AsleepOverheadMiB)/2)
 }

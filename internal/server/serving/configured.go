@@ -103,14 +103,14 @@ func (rl *reloader) retryProblems(ctx context.Context) {
 func (rl *reloader) warnUnstartable(ctx context.Context) {
 	models, _ := rl.resolver.resolveAll(rl.store.all())
 	for _, d := range models {
-		if !d.stored.FromConfig {
+		if !d.Stored.FromConfig {
 			continue
 		}
 		checkCtx, cancel := context.WithTimeout(ctx, filesTimeout)
 		if err := rl.resolver.checkFiles(checkCtx, d); err != nil && ctx.Err() == nil {
 			rl.mu.Lock()
 			problems := maps.Clone(*rl.problems.Load())
-			problems[d.Name] = cmp.Or(problems[d.Name], &problem{err, d.stored.ModelSpec})
+			problems[d.Name] = cmp.Or(problems[d.Name], &problem{err, d.Stored.ModelSpec})
 			rl.setProblems(problems)
 			rl.mu.Unlock()
 		}

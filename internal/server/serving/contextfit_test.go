@@ -37,16 +37,3 @@ func TestFitNamesTheContextThatIsInTheWay(t *testing.T) {
 	must(t, s.Put(t.Context(), longModel(t, "a", "--gpu-memory-utilization", "0.9"), nil))
 	unittest.Equal(t, "a memory flag fixes its size", s.Fit("a").ContextAdvice, "")
 }
-
-func TestDeclaredModelIsToldItsKey(t *testing.T) {
-	s := servingWith(t, longModel(t, "a"))
-	rm := *s.described("a")
-	rm.stored.FromConfig = true
-	command, edit := s.howToShorten(&rm, 8192)
-	unittest.Equal(t, "command", command, "")
-	unittest.Contains(t, "edit", edit, `"--max-model-len", "8192" in its key "command"`)
-
-	rm.stored.Command = []string{"sh", "-c", "vllm serve /m"}
-	_, edit = s.howToShorten(&rm, 8192)
-	unittest.Contains(t, "behind a script", edit, "--max-model-len 8192 in the script")
-}

@@ -74,7 +74,7 @@ func (s *Serving) addDeclared(out *site.DeclaredModels, def *catalog.Model, m ap
 	failure = cmp.Or(failure, startFailure(def, m))
 	noNode := ""
 	if served := s.endpoint.Catalogue().Find(def.Name, ""); served != nil {
-		noNode = s.whyNoNode(served)
+		noNode = s.adviser.WhyNoNode(served)
 	}
 
 	switch {

@@ -5,13 +5,11 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"slices"
 	"strings"
 	"syscall"
 	"time"
 
 	"github.com/gpupool/gpupool/client/apitype"
-	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/catalog"
 	"github.com/gpupool/gpupool/internal/models/engine"
 	"github.com/gpupool/gpupool/internal/site/proc"
@@ -67,28 +65,4 @@ func (m Machine) removeContainers(ctx context.Context, worker string) {
 	}
 	// This reaches the containers of podman, of a rootless daemon and of one that is down. They remove themselves.
 	proc.Signal(syscall.SIGKILL, proc.WithEnv(proc.WorkerVariable, worker)...)
-}
-
-// resolveContainer returns the container of a model's workers. With Docker, the command gets the image instead.
-func (rs *resolver) resolveContainer(resolved *resolvedModel) (work.Container, error) {
-	def := resolved.stored
-	container := work.Container{Image: def.Image, Network: def.Network}
-	for _, text := range def.Volumes {
-		volume, _ := work.ParseVolume(text) // CheckForm has parsed it.
-		container.Volumes = append(container.Volumes, volume)
-	}
-	if err := container.Validate(); err != nil {
-		return container, err
-	}
-	if def.Image != "" && rs.Machine.ImagesUseDocker && !rs.Remote { // The worker then stays on the host.
-		if def.Network == "none" {
-			return container, work.Invalidf("model %s: Docker cannot publish the port of a container without a network: leave out --network", def.Name)
-		}
-		resolved.Command = resolved.kind.DockerRun(container, def.Dir, slices.Concat(def.Env, def.Secrets), resolved.Command)
-		resolved.Dir, container = "", work.Container{}
-	}
-
-	call, _ := engine.ScriptCall(resolved.Command)
-	resolved.Wrapped = !def.IsLiteral() && (call != "" || engine.FindContainer(resolved.Command) != nil)
-	return container, nil
 }

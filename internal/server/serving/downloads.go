@@ -3,7 +3,6 @@ package serving
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"maps"
 	"os"
 	"path/filepath"
@@ -17,35 +16,11 @@ import (
 	"github.com/gpupool/gpupool/internal/fsutil"
 	"github.com/gpupool/gpupool/internal/models/catalog"
 	"github.com/gpupool/gpupool/internal/models/hub"
-	"github.com/gpupool/gpupool/internal/models/prepare"
-	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 )
-
-// downloadOf returns how a worker gets a definition's files again if they are gone. It is zero unless they came from the
-// hub to this machine.
-func (o *Options) downloadOf(def catalog.Definition) protocol.Download {
-	from := def.HubSource()
-	if from.ID == "" || o.Remote {
-		return protocol.Download{}
-	}
-	p := def.Prepared
-	at, inCache := hub.Locate(p.Files.Path)
-	if !inCache || len(p.Spec.Command) == 0 {
-		return protocol.Download{}
-	}
-	from.Variant = at.Name
-	job, _ := json.Marshal(prepare.Job{ // It has only strings.
-		Spec:     apitype.ModelSpec{Name: def.Name, Source: from.String(), Engine: p.Spec.Engine},
-		Programs: map[string]string{p.Spec.Engine: p.Spec.Command[0]},
-		Commit:   at.Commit,
-		Cache:    at.Cache,
-	})
-	return protocol.Download{Path: p.Files.Path, Job: string(job)}
-}
 
 // withoutDownloads returns what a revision has captured, except for the files that can be downloaded again.
 func (o *Options) withoutDownloads(def catalog.Definition) catalog.Captured {
-	c, download := def.Captured, o.downloadOf(def)
+	c, download := def.Captured, o.server.DownloadOf(def)
 	c.Stamps = maps.Clone(c.Stamps)
 	maps.DeleteFunc(c.Stamps, func(path, _ string) bool { return hub.SameSnapshot(path, download.Path) })
 	return c
@@ -111,7 +86,7 @@ func (rs *resolver) fileUse(def catalog.Definition, search *pathSearch) (use api
 	if def.LacksCommand() || def.Source != "" && def.Prepared.Expired && def.SourcePath == "" { // It is being downloaded.
 		words = append(words, def.Source)
 	}
-	for _, t := range rs.openTexts(def.Captured) {
+	for _, t := range rs.keys.openTexts(def.Captured) {
 		words = append(words, string(t.Content))
 	}
 	for _, word := range withFields(words) {

@@ -2,59 +2,29 @@ package serving
 
 import (
 	"context"
-	"errors"
 	"maps"
-	"strings"
 	"sync"
 	"time"
 
-	"github.com/gpupool/gpupool/internal/models/inspect"
-	"github.com/gpupool/gpupool/internal/models/modelfile"
+	"github.com/gpupool/gpupool/internal/models/resolve"
 )
-
-// fileMetadata is the metadata of a model's or an adapter's files.
-type fileMetadata struct {
-	inspect.Files
-	err error // modelfile.ErrNotLocal if they are not on this machine, and errReading until they have been read
-}
-
-// errReading means that there is no result yet: the read is still running, or it timed out and will be repeated.
-var errReading = inspect.ErrTimeout
-
-// fatalErr returns the read error, or nil if the files merely have not been downloaded or read yet.
-func (f fileMetadata) fatalErr() error {
-	if errors.Is(f.err, modelfile.ErrNotLocal) || errors.Is(f.err, errReading) {
-		return nil
-	}
-	return f.err
-}
 
 // fileRead is a background read of a model's files.
 type fileRead struct {
-	read func() fileMetadata // kept so that refresh can repeat the read
+	read func() resolve.Files // kept so that refresh can repeat the read
 
 	began time.Time
 	done  chan struct{}
-	files fileMetadata // once it is done
+	files resolve.Files // once it is done
 }
 
 // result returns the files without waiting.
-func (r *fileRead) result() fileMetadata {
+func (r *fileRead) result() resolve.Files {
 	select {
 	case <-r.done:
 		return r.files
 	default:
-		return fileMetadata{err: errReading}
-	}
-}
-
-// wait reports whether the read finished before ctx was done.
-func (r *fileRead) wait(ctx context.Context) bool {
-	select {
-	case <-r.done:
-		return true
-	case <-ctx.Done():
-		return false
+		return resolve.Files{Err: resolve.ErrReading, Done: r.done}
 	}
 }
 
@@ -65,7 +35,7 @@ type fileReader struct {
 	slots chan struct{} // semaphore for concurrent reads
 
 	mu    sync.Mutex
-	reads map[string]*fileRead // keyed by the model's name, a NUL byte, and its revision and user
+	reads map[string]*fileRead // by readKey
 }
 
 // newFileReader limits concurrent reads, because parsing a damaged header can use 200 MiB of memory.
@@ -74,7 +44,7 @@ func newFileReader(onDone func()) *fileReader {
 }
 
 // get returns the cached read for a key, and starts one if there is none.
-func (f *fileReader) get(key string, read func() fileMetadata) *fileRead {
+func (f *fileReader) get(key string, read func() resolve.Files) *fileRead {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.reads[key] == nil {
@@ -85,7 +55,7 @@ func (f *fileReader) get(key string, read func() fileMetadata) *fileRead {
 
 // start runs read in the background. The caller adds the result to the cache. If the read times out, its own entry is
 // removed, so that the next get starts another read.
-func (f *fileReader) start(key string, read func() fileMetadata) *fileRead {
+func (f *fileReader) start(key string, read func() resolve.Files) *fileRead {
 	r := &fileRead{read: read, began: time.Now(), done: make(chan struct{})}
 	go func() {
 		f.slots <- struct{}{}
@@ -93,7 +63,7 @@ func (f *fileReader) start(key string, read func() fileMetadata) *fileRead {
 		defer releaseSlot()
 		defer time.AfterFunc(time.Second, releaseSlot).Stop() // A hung read gives up its slot after a second.
 		r.files = read()
-		if errors.Is(r.files.err, errReading) { // Timeouts are not cached.
+		if r.files.IsPending() { // Timeouts are not cached.
 			f.mu.Lock()
 			if f.reads[key] == r { // A refresh leaves the old entry in place.
 				delete(f.reads, key)
@@ -106,15 +76,21 @@ func (f *fileReader) start(key string, read func() fileMetadata) *fileRead {
 	return r
 }
 
-// refresh reads the files again, and blocks until that is done. The old entry is served meanwhile.
-func (f *fileReader) refresh(key string, old *fileRead) {
+// refresh repeats the read of a key, if there is one, and reports whether that ended in time. The old entry is served
+// meanwhile.
+func (f *fileReader) refresh(key string) bool {
+	old := f.current(key)
+	if old == nil {
+		return true
+	}
 	r := f.start(key, old.read)
 	<-r.done
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if !errors.Is(r.files.err, errReading) {
+	if !r.files.IsPending() {
 		f.reads[key] = r
 	}
+	return !r.files.IsPending()
 }
 
 func (f *fileReader) current(key string) *fileRead {
@@ -123,13 +99,35 @@ func (f *fileReader) current(key string) *fileRead {
 	return f.reads[key]
 }
 
-// keepOnly evicts unused entries. Recent ones stay, because their models may still be in validation.
-func (f *fileReader) keepOnly(inUse func(name, key string) bool) {
+// usedRead is a read from which a model was resolved.
+type usedRead struct {
+	key        string
+	read       *fileRead
+	wasPending bool
+}
+
+// isOutdated reports whether a newer read has replaced the one that was used, or that one has ended since.
+func (f *fileReader) isOutdated(used usedRead) bool {
+	return f.current(used.key) != used.read || used.wasPending && !used.read.result().IsPending()
+}
+
+// keepOnly evicts the reads of other keys. Recent ones stay, because their models may still be in validation.
+func (f *fileReader) keepOnly(keys map[string]bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	recent := time.Now().Add(-2 * filesTimeout)
-	maps.DeleteFunc(f.reads, func(key string, r *fileRead) bool {
-		name, _, _ := strings.Cut(key, "\x00")
-		return r.began.Before(recent) && !inUse(name, key)
-	})
+	maps.DeleteFunc(f.reads, func(key string, r *fileRead) bool { return r.began.Before(recent) && !keys[key] })
+}
+
+// awaitRead reports whether a read that was pending has ended before ctx was done.
+func awaitRead(ctx context.Context, f resolve.Files) bool {
+	if f.Done == nil {
+		return true
+	}
+	select {
+	case <-f.Done:
+		return true
+	case <-ctx.Done():
+		return false
+	}
 }

@@ -1,15 +1,19 @@
 package serving
 
-import "testing"
+import (
+	"testing"
+
+	"github.com/gpupool/gpupool/internal/models/resolve"
+)
 
 func TestTimedOutRefreshKeepsOldEntry(t *testing.T) {
 	f := newFileReader(func() {})
-	var files fileMetadata
-	read := func() fileMetadata { return files }
+	var files resolve.Files
+	read := func() resolve.Files { return files }
 	old := f.get("m", read)
 	<-old.done
-	files.err = errReading
-	f.refresh("m", old)
+	files.Err = resolve.ErrReading
+	f.refresh("m")
 	if f.current("m") != old {
 		t.Error("the old entry is gone")
 	}

@@ -41,9 +41,9 @@ func (s *Serving) sampleGPUs() modelhistory.Reading {
 	s.loadedMu.Lock()
 	defer s.loadedMu.Unlock()
 	for _, d := range s.loaded {
-		m := d.Memory
-		usable := max(cost.Usable(d.largestDevice.totalMiB), 1)
-		mib := cmp.Or(d.largestDevice.size(m).AwakeMiB, usable) // A model of unknown size counts as a whole GPU.
+		m := d.Scheduling.Memory
+		usable := max(cost.Usable(d.Device.TotalMiB), 1)
+		mib := cmp.Or(d.Device.Size(m).AwakeMiB, usable) // A model of unknown size counts as a whole GPU.
 
 		if m.DeclaredShare == 1 { // The user asked for whole GPUs.
 			mib = usable

@@ -6,17 +6,17 @@ import (
 
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/work"
-	"github.com/gpupool/gpupool/internal/models/endpoint"
 	"github.com/gpupool/gpupool/internal/models/engine"
 	"github.com/gpupool/gpupool/internal/models/hub"
+	"github.com/gpupool/gpupool/internal/models/resolve"
 )
 
 // EngineHost describes the host and the user on which the engines would run, if the caller added a model to a pool.
 func (s *Serving) EngineHost(pool string, caller *work.User) apitype.ModelHost {
-	class := endpoint.Class{Pool: cmp.Or(pool, s.DefaultPool), Request: work.Request{GPUs: 1}}
-	h := apitype.ModelHost{Pods: s.Remote, URL: s.Machine.URL, UID: os.Geteuid(), GPUMiB: largest(s.devices(class)).sliceMiB}
+	class := resolve.Class{Pool: cmp.Or(pool, s.DefaultPool), Request: work.Request{GPUs: 1}}
+	h := apitype.ModelHost{Pods: s.Remote, URL: s.Machine.URL, UID: os.Geteuid(), GPUMiB: resolve.Largest(s.server.Devices(class)).SliceMiB}
 	h.Autoscaled = s.isAutoscaled()
-	if !s.runsDirectlyOnServerHost(class) {
+	if !s.server.SeesFilesOf(class.Image) {
 		return h
 	}
 	user, _ := s.Machine.resolveUser("", caller) // It cannot fail with an empty name.

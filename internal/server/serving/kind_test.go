@@ -36,7 +36,7 @@ func TestRerankerWithoutItsTemplateIsRefused(t *testing.T) {
 	without.Name = "old"
 	unittest.Equal(t, "as an earlier release stored it", s.store.save(t.Context(), newStored(without, nil, nil)), nil)
 	unittest.Equal(t, "restart", s.Restart(t.Context(), "old"), nil)
-	unittest.Contains(t, "its warning", fmt.Sprint(s.resolver.propose(nil, s.store.all()).models["old"].templateWarnings()), "--chat-template FILE")
+	unittest.Contains(t, "its warning", s.Fit("old").Warnings, "--chat-template FILE")
 }
 
 func TestDownloadedRerankerNeedsATemplateOnlyWhenNew(t *testing.T) {

@@ -18,5 +18,5 @@ func TestModelNamesItsKindShortly(t *testing.T) {
 	if len(models) != 1 {
 		t.Fatal(unusable)
 	}
-	unittest.Equal(t, "its kinds", models[0].Class.Request.Models, []string{"H100-80GB"})
+	unittest.Equal(t, "its kinds", models[0].Scheduling.Workers.Request.Models, []string{"H100-80GB"})
 }

@@ -1,14 +1,9 @@
 package serving
 
 import (
-	"cmp"
-	"fmt"
-	"strings"
-
-	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/work"
-	"github.com/gpupool/gpupool/internal/models/cost"
 	"github.com/gpupool/gpupool/internal/models/engine"
+	"github.com/gpupool/gpupool/internal/server/modeladvice"
 )
 
 // TryLoader has a model's idle engines rest on disk, and wake with the given loader once. It does not wait.
@@ -22,7 +17,7 @@ func (s *Serving) TryLoader(name, loader string) error {
 		if rm.Name != m.Name {
 			continue
 		}
-		if why := rm.whyNoRoomFor(engine.FindFastLoader(loader, rm.Env), rm.largestDevice.size(rm.Memory)); why != "" {
+		if why := modeladvice.WhyNoRoomFor(rm, engine.FindFastLoader(loader, rm.Launching.Env), rm.Device.Size(rm.Scheduling.Memory)); why != "" {
 			return work.Conflictf("%s", why)
 		}
 	}
@@ -30,59 +25,4 @@ func (s *Serving) TryLoader(name, loader string) error {
 		return work.Conflictf("to try a loader, a model must run on one GPU, use the copy-once sleep, and be able to rest on disk")
 	}
 	return nil
-}
-
-// whyNoRoomFor says why a loader's buffers exceed the memory that is booked for the model, or returns "".
-func (rm *resolvedModel) whyNoRoomFor(loader engine.FastLoader, size cost.Footprint) string {
-	needMiB, kvMiB := loader.GPUMiB(rm.files.Info), cmp.Or(size.KVMiB, rm.Memory.UserKVMiB)
-	if kvMiB == 0 && size.AwakeMiB > 0 { // Only its total is known.
-		kvMiB = max(size.AwakeMiB-rm.Memory.WeightsMiB-cost.AsleepOverheadMiB, 1)
-	}
-	if kvMiB == 0 || needMiB <= kvMiB {
-		return ""
-	}
-	return fmt.Sprintf("%s needs about %s of GPU memory in the place of the KV cache, which has only %s", loader.Name, gib(needMiB), gib(kvMiB))
-}
-
-// reloadWarnings advises on the models whose next request would be late, or nearly so, and would spend most of its wait
-// on a reload. It names only the slowest.
-func reloadWarnings(all []*resolvedModel, ledgers []apitype.ModelGPU) []string {
-	soonest := map[string]apitype.ModelEngine{}
-	for _, ledger := range ledgers {
-		for _, e := range ledger.Engines {
-			if e.OnDisk { // It has no SwitchS while it wakes.
-				e.SwitchS = max(e.SwitchS, e.ReloadS)
-			}
-			if other, found := soonest[e.Model]; !found || e.SwitchS < other.SwitchS {
-				soonest[e.Model] = e
-			}
-		}
-	}
-	var slowest *resolvedModel
-	late := 0
-	for _, rm := range all {
-		if e := soonest[rm.Name]; e.OnDisk && e.SwitchS > 0.9*rm.TTFTLimit.Seconds() && e.ReloadS > e.SwitchS/2 {
-			late++
-			if slowest == nil || e.ReloadS > soonest[slowest.Name].ReloadS {
-				slowest = rm
-			}
-		}
-	}
-	if slowest == nil {
-		return nil
-	}
-	return []string{fmt.Sprintf("reloads from disk make requests late for %d of the models: %s takes %.1f s, and its TTFT limit is %s. Try %s",
-		late, slowest.Name, soonest[slowest.Name].ReloadS, slowest.TTFTLimit, slowest.fasterReloads())}
-}
-
-// fasterReloads lists the remedies for slow reloads that a model does not use yet.
-func (rm *resolvedModel) fasterReloads() string {
-	var remedies []string
-	if rm.options.FastLoader.Name == "" && rm.options.Devices == 1 {
-		remedies = append(remedies, "vLLM's --load-format "+engine.InstantTensor+" (gpupool doctor --run times it)")
-	}
-	if rm.options.WeightBits == 0 && !rm.files.Quantized {
-		remedies = append(remedies, "--fp8, with which more models fit in host memory")
-	}
-	return strings.Join(append(remedies, "more host memory"), ", or ")
 }

@@ -12,11 +12,11 @@ import (
 
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/catalog"
-	"github.com/gpupool/gpupool/internal/models/endpoint"
 	"github.com/gpupool/gpupool/internal/models/engine"
 	"github.com/gpupool/gpupool/internal/models/hub"
 	"github.com/gpupool/gpupool/internal/models/inspect"
 	"github.com/gpupool/gpupool/internal/models/modelfile"
+	"github.com/gpupool/gpupool/internal/models/resolve"
 	"github.com/gpupool/gpupool/internal/secrets"
 	"github.com/gpupool/gpupool/internal/site/people"
 	"github.com/gpupool/gpupool/internal/site/runner/podman"
@@ -70,25 +70,12 @@ func (m Machine) managedHome(u *work.User) string {
 	return filepath.Join(m.WorkDir, "models", strconv.FormatUint(uint64(u.UID), 10))
 }
 
-// sharedClass removes the Unix user from a worker class where it can. Models of the same class share workers (the tasks
-// that run their engines), so this lets different users' models share GPUs. runAs is the user as which the worker must
-// then start the engine; nil means the worker's own.
-func (o *Options) sharedClass(c endpoint.Class) (_ endpoint.Class, runAs *people.Account) {
-	if o.Remote && c.Image != "" { // A pod runs as the user of its image.
-		c.User = nil
+// accountOf implements resolve.Server.AccountOf.
+func (m Machine) accountOf(u *work.User) *people.Account {
+	if u = m.userOf(u); u == nil {
+		return nil
 	}
-	// A worker can switch users only on this machine and outside a container.
-	if o.Remote || !o.Machine.SwitchesUsers || !o.runsDirectlyOnServerHost(c) {
-		return c, nil
-	}
-	if u := o.Machine.userOf(c.User); u != nil {
-		runAs = &people.Account{User: *u, Home: o.Machine.managedHome(u)}
-	}
-	if !c.Request.IsFractional() { // MPS serves one user at a time, so fractional workers keep their user.
-		c.User = nil
-		c.AnyUser = true
-	}
-	return c, runAs
+	return &people.Account{User: *u, Home: m.managedHome(u)}
 }
 
 // resolveUser decides the Unix user of a model's engines; nil means the default user. caller is nil for a request with
@@ -160,39 +147,39 @@ func (m Machine) secretEnv(names []string) ([]string, error) {
 }
 
 // checkStart refuses a model whose engine could not start.
-func (rs *resolver) checkStart(ctx context.Context, d *resolvedModel) error {
-	_, err := d.SecretEnv()
+func (rs *resolver) checkStart(ctx context.Context, d *resolve.Model) error {
+	_, err := rs.readSecrets(d.Secrets)
 	if err == nil && d.Base == "" { // A LoRA adapter (Base is set) has no command to check.
-		err = cmp.Or(checkCommand(d), rs.checkVolumes(d), rs.Programs.ValidateContainer(containerOf(d.Class)), rs.checkPaths(ctx, d))
+		err = cmp.Or(checkCommand(d), rs.checkVolumes(d), rs.Programs.ValidateContainer(containerOf(d.Scheduling.Workers)), rs.checkPaths(ctx, d))
 	}
 	if err != nil {
-		return invalidModel(d.Name, err)
+		return resolve.Invalid(d.Name, err)
 	}
 	return nil
 }
 
 // checkVolumes refuses a volume that the engine's user cannot reach. The runner would refuse it at each start.
-func (rs *resolver) checkVolumes(d *resolvedModel) error {
-	account := rs.Machine.userOf(d.Class.User)
+func (rs *resolver) checkVolumes(d *resolve.Model) error {
+	account := rs.Machine.userOf(d.Scheduling.Workers.User)
 	if rs.Remote || account == nil {
 		return nil
 	}
-	return podman.CheckReachable(*account, []string{"/"}, d.Class.Volumes)
+	return podman.CheckReachable(*account, []string{"/"}, d.Scheduling.Workers.Volumes)
 }
 
-func checkCommand(d *resolvedModel) error {
-	if port := d.kind.FixedPort(d.Command); port != "" {
+func checkCommand(d *resolve.Model) error {
+	if port := d.EngineKind.FixedPort(d.Launching.Command); port != "" {
 		return errors.New("its engine must listen on the port that gpupool assigns: replace --port " + port + " with --port '$PORT', in single quotes")
 	}
-	if last := d.Command[len(d.Command)-1]; last == "--port" { // The user's shell has expanded an unset $PORT.
+	if last := d.Launching.Command[len(d.Launching.Command)-1]; last == "--port" { // The user's shell has expanded an unset $PORT.
 		return errors.New("--port has no value: write --port '$PORT', in single quotes")
 	}
 	return nil
 }
 
 // checkPaths checks that the engine's user can run its program and read its inputs.
-func (rs *resolver) checkPaths(ctx context.Context, d *resolvedModel) error {
-	if rs.Remote || d.Unprepared || !rs.runsDirectlyOnServerHost(d.Class) { // A node may have programs that this machine lacks.
+func (rs *resolver) checkPaths(ctx context.Context, d *resolve.Model) error {
+	if rs.Remote || d.Unprepared || !rs.server.SeesFilesOf(d.Scheduling.Workers.Image) { // A node may have programs that this machine lacks.
 		return nil
 	}
 	paths, err := inputFiles(d)
@@ -200,32 +187,32 @@ func (rs *resolver) checkPaths(ctx context.Context, d *resolvedModel) error {
 		return err
 	}
 	paths = slices.DeleteFunc(paths, func(path string) bool {
-		return hub.SameSnapshot(path, d.Download.Path) && modelfile.IsIncomplete(path) // Its next start downloads it again.
+		return hub.SameSnapshot(path, d.Launching.Download.Path) && modelfile.IsIncomplete(path) // Its next start downloads it again.
 	})
-	if !d.Class.AnyUser { // The worker runs as that user too.
+	if !d.Scheduling.Workers.AnyUser { // The worker runs as that user too.
 		paths = append(paths, rs.Machine.Executable)
 	}
-	q := inspect.Request{User: rs.Machine.userOf(d.user), Dir: d.Dir, Env: d.Env, Program: d.Command[0], Paths: append(paths, d.Dir)}
+	q := inspect.Request{User: rs.Machine.userOf(d.Stored.User), Dir: d.Launching.Dir, Env: d.Launching.Env, Program: d.Launching.Command[0], Paths: append(paths, d.Launching.Dir)}
 	driver, _ := os.ReadFile(os.Getenv("GPUPOOL_NVIDIA_ROOT") + "/proc/driver/nvidia/version") //nolint:gosec // It is absent with fake GPUs.
-	q.Engine, q.Command, q.Driver = d.Engine, d.Command, string(driver)
-	q.Env = rs.engineEnv(d.stored) // Docker's client finds its context in the home directory.
-	if c := engine.FindContainer(d.Command); c != nil && c.Image != "" {
-		q.Program = c.Client(d.kind)[0]
+	q.Engine, q.Command, q.Driver = d.Engine, d.Launching.Command, string(driver)
+	q.Env = rs.engineEnv(d.Stored) // Docker's client finds its context in the home directory.
+	if c := engine.FindContainer(d.Launching.Command); c != nil && c.Image != "" {
+		q.Program = c.Client(d.EngineKind)[0]
 		rs.Machine.noteContainers()
 	}
-	if call, _ := engine.ScriptCall(d.Command); call != "" {
-		q.Program, q.Paths = d.Command[2], append(q.Paths, rs.Machine.Executable)
+	if call, _ := engine.ScriptCall(d.Launching.Command); call != "" {
+		q.Program, q.Paths = d.Launching.Command[2], append(q.Paths, rs.Machine.Executable)
 	}
 	_, err = q.Run(ctx, rs.Machine.Executable)
 	return err
 }
 
 // inputFiles lists the files that a command names. Other paths may be outputs, or belong to a container.
-func inputFiles(d *resolvedModel) (paths []string, _ error) {
-	if engine.IsScriptOrContainer(d.Command) {
+func inputFiles(d *resolve.Model) (paths []string, _ error) {
+	if engine.IsScriptOrContainer(d.Launching.Command) {
 		return nil, nil
 	}
-	for _, word := range d.Command[1:] {
+	for _, word := range d.Launching.Command[1:] {
 		if option, value, joined := strings.Cut(word, "="); joined && strings.HasPrefix(option, "-") {
 			word = value
 		}
@@ -234,12 +221,18 @@ func inputFiles(d *resolvedModel) (paths []string, _ error) {
 		switch {
 		case !engine.IsInputFile(word) || !isPath:
 			continue
-		case !filepath.IsAbs(word) && d.Dir == "":
+		case !filepath.IsAbs(word) && d.Launching.Dir == "":
 			return nil, errors.New("the file " + word + " was not found: give its absolute path, or --dir")
 		case !filepath.IsAbs(word):
-			word = filepath.Join(d.Dir, word)
+			word = filepath.Join(d.Launching.Dir, word)
 		}
 		paths = append(paths, word)
 	}
 	return paths, nil
+}
+
+// engineEnv is the part of an engine's environment that says where its Hugging Face cache is.
+func (o *Options) engineEnv(def catalog.Model) []string {
+	home, _ := o.Machine.home(def.User, false /* inContainer */)
+	return slices.Concat([]string{"HOME=" + home}, hub.Inherited(os.Environ()), def.Env)
 }

@@ -36,7 +36,7 @@ func TestOnlyACertainEstimateRefuses(t *testing.T) {
 	s = New(o)
 	must(t, s.Put(t.Context(), hugeModel(t), nil))
 	m := s.described("huge")
-	unittest.Equal(t, "it asks an autoscaler for a larger GPU", []bool{m.Unprepared, m.Class.Request.GPUMemMiB > 80<<10}, []bool{false, true})
+	unittest.Equal(t, "it asks an autoscaler for a larger GPU", []bool{m.Unprepared, m.Scheduling.Workers.Request.GPUMemMiB > 80<<10}, []bool{false, true})
 	unittest.Equal(t, "the command line is told", s.EngineHost("", nil).Autoscaled, true)
 
 	slice := vllmModel(t, "slice", modelfiletest.Qwen14B())
@@ -109,7 +109,7 @@ func TestDeclaredModelThatCanNeverFitStaysAndIsNotStarted(t *testing.T) {
 	s := New(o)
 	must(t, s.reloader.applyConfigured(t.Context()))
 	models, _ := s.resolver.resolveAll(s.store.all())
-	models[0].metadataRead.wait(t.Context())
+	awaitRead(t.Context(), models[0].Files)
 	s.syncEndpoint()
 	unittest.Equal(t, "withheld from the scheduler", s.described("huge").Unprepared, true)
 	unittest.Contains(t, "reason", s.Models("", true)[0].Reason, "can never fit")
@@ -135,13 +135,13 @@ func TestDownloadThatCanNeverFitFailsItsPreparation(t *testing.T) {
 func TestModelThatMayStillStartIsNotWithheld(t *testing.T) {
 	s := servingWith(t, vllmModel(t, "m", modelfiletest.Qwen14B()))
 	long := *s.described("m")
-	long.options.ContextTokens, long.files.ContextTokens = 0, 1<<20
-	unittest.Contains(t, "a whole command keeps its context", s.resolver.neverStarts(long), "can never fit")
+	long.Options.ContextTokens, long.Files.ContextTokens = 0, 1<<20
+	unittest.Contains(t, "a whole command keeps its context", long.NeverStarts(s.server), "can never fit")
 	long.Source = "org/m"
-	must(t, s.resolver.neverStarts(long))
+	must(t, long.NeverStarts(s.server))
 
 	spilling := *s.described("m")
-	spilling.kind.MustFitGPU, spilling.kind.SplitsLayers, spilling.files.WeightsMiB = false, true, 1<<30
-	unittest.Contains(t, "a new model beyond the host's memory", s.resolver.neverFits(&spilling), "can never fit")
-	must(t, s.resolver.neverStarts(spilling))
+	spilling.EngineKind.MustFitGPU, spilling.EngineKind.SplitsLayers, spilling.Files.WeightsMiB = false, true, 1<<30
+	unittest.Contains(t, "a new model beyond the host's memory", spilling.NeverFits(s.server), "can never fit")
+	must(t, spilling.NeverStarts(s.server))
 }

@@ -5,7 +5,6 @@ import (
 
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/models/endpoint"
-	"github.com/gpupool/gpupool/internal/models/modelfile/modelfiletest"
 	"github.com/gpupool/gpupool/internal/site/unittest"
 )
 
@@ -16,14 +15,14 @@ func TestNodeSelector(t *testing.T) {
 	o.Remote, o.FixedNodes, o.Pods, o.Programs, o.DefaultPool = true, true, pods, pods, "main"
 	s := New(o)
 	must(t, s.Put(t.Context(), spec, nil))
-	unittest.Equal(t, "the worker's", s.pool.spec(endpoint.Submission{Class: s.described("m").Class}).Request.NodeSelector(), spec.NodeSelector)
+	unittest.Equal(t, "the worker's", s.pool.spec(endpoint.Submission{Class: s.described("m").Scheduling.Workers}).Request.NodeSelector(), spec.NodeSelector)
 	unittest.Contains(t, "unmet", s.Fit("m").Warnings[0], "no GPU node matches its node selector x.io/spot=,zone=a")
-	unittest.Equal(t, "GPUs while unmet", len(s.described("m").GPUKinds), 0)
+	unittest.Equal(t, "GPUs while unmet", len(s.described("m").Scheduling.GPUKinds), 0)
 
 	hosts, _ := s.Loop.Hosts(0, 1)
 	pods.selected = []string{hosts[0].Name}
-	unittest.Equal(t, "once a node is labelled", s.described("m").Hosts, pods.selected)
-	unittest.Equal(t, "GPUs then", len(s.described("m").GPUKinds), 1)
+	unittest.Equal(t, "once a node is labelled", s.described("m").Scheduling.Hosts, pods.selected)
+	unittest.Equal(t, "GPUs then", len(s.described("m").Scheduling.GPUKinds), 1)
 
 	for key, value := range map[string]string{"": "a", "a!": "b", "a": "b,c=d", "A/b": "c"} {
 		spec.NodeSelector = map[string]string{key: value}
@@ -40,17 +39,6 @@ func TestModelMayWaitForALargerNode(t *testing.T) {
 	s := New(o)
 	must(t, s.Put(t.Context(), spec, nil))
 	unittest.Contains(t, "warning", s.Fit("m").Warnings[0], "which no node of its pool has")
-	must(t, s.pool.Submit(t.Context(), endpoint.Submission{Class: s.described("m").Class}))
+	must(t, s.pool.Submit(t.Context(), endpoint.Submission{Class: s.described("m").Scheduling.Workers}))
 	unittest.Equal(t, "asked of the autoscaler", s.Loop.QueuedWorkers()[1].GPUMemMiB, int64(120<<10))
-}
-
-func TestModelTooLargeByItsFilesAsksForALargerGPU(t *testing.T) {
-	s := New(host(t))
-	must(t, s.Put(t.Context(), vllmModel(t, "m", modelfiletest.Qwen7B()), nil))
-	m := *s.described("m")
-	m.chooseGPUs([]device{{"small", 12 << 10, 12 << 10}})
-	(&Options{Remote: true}).askForLargerGPU(&m)
-	if mib := m.Class.Request.GPUMemMiB; mib < m.Memory.WeightsMiB || mib > 22<<10 {
-		t.Errorf("it asks for %d MiB, want what an L4 has or less, and more than its weights", mib)
-	}
 }

@@ -19,6 +19,6 @@ func TestModelWithoutAGPUBooksNoGPUMemory(t *testing.T) {
 		if len(models) != 1 {
 			t.Fatal(unusable)
 		}
-		unittest.Equal(t, program, models[0].Memory.Size(1000, 1000).AwakeMiB, int64(cost.NoGPUMiB))
+		unittest.Equal(t, program, models[0].Scheduling.Memory.Size(1000, 1000).AwakeMiB, int64(cost.NoGPUMiB))
 	}
 }

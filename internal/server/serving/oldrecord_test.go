@@ -42,7 +42,7 @@ func TestModelOfAnEarlyReleaseKeepsItsLaunch(t *testing.T) {
 					x.Definition = undone.Definition
 				}
 				m := s.resolver.propose(nil, []catalog.Model{x}).models["m"]
-				unittest.Equal(t, what+" "+definition, fmt.Sprint(m.Engine, " ", m.Launch, " ", m.Class.Request.GPUs, m.Wrapped), want)
+				unittest.Equal(t, what+" "+definition, fmt.Sprint(m.Engine, " ", m.Launching.Launch, " ", m.Scheduling.Workers.Request.GPUs, m.IsWrapped), want)
 				stored, err := catalog.Encode(def)
 				must(t, err)
 				def, err = catalog.Decode(stored)
@@ -61,10 +61,10 @@ func TestConfiguredContainerOfAnEarlyReleaseIsDetectedOnlyOnceItChanges(t *testi
 	record := `{"name":"m","command":["sleep","docker","run","vllm/vllm-openai","org/m"],"revision":"x","fixed":true}`
 	_, err := s.Loop.Apply(t.Context(), engine.SetModelDefinition{Name: "m", Model: []byte(record)})
 	must(t, err)
-	launch := s.described("m").Launch
+	launch := s.described("m").Launching.Launch
 	s.ConfigModels = []apitype.ModelSpec{s.store.all()[0].ModelSpec}
 	must(t, s.reloader.applyConfigured(t.Context()))
-	unittest.Equal(t, "unchanged", []string{s.described("m").Engine, s.described("m").Launch}, []string{"command", launch})
+	unittest.Equal(t, "unchanged", []string{s.described("m").Engine, s.described("m").Launching.Launch}, []string{"command", launch})
 	s.ConfigModels[0].Env = []string{"A=b"}
 	must(t, s.reloader.applyConfigured(t.Context()))
 	unittest.Equal(t, "changed", s.described("m").Engine, "vllm")

@@ -9,9 +9,10 @@ import (
 	"sync"
 	"time"
 
+	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/catalog"
-	"github.com/gpupool/gpupool/internal/models/endpoint"
+	"github.com/gpupool/gpupool/internal/models/resolve"
 	"github.com/gpupool/gpupool/internal/models/schedule/event"
 	"github.com/gpupool/gpupool/internal/models/worker/client"
 	"github.com/gpupool/gpupool/internal/site/runner"
@@ -22,7 +23,7 @@ func unknownModel(name string) error {
 }
 
 // find returns a model that has engines, or an adapter of one.
-func (s *Serving) find(name string) (*endpoint.Model, error) {
+func (s *Serving) find(name string) (*resolve.Model, error) {
 	switch m := s.endpoint.Catalogue().Find(name, ""); {
 	case m == nil:
 		return nil, unknownModel(name)
@@ -67,7 +68,7 @@ func (s *Serving) LoadServed(name string) error {
 		return err
 	}
 	if m.Unprepared {
-		return work.Conflictf("model %s cannot start: %s", m.Name, cmp.Or(m.FilesReason, m.WhyUnready()))
+		return work.Conflictf("model %s cannot start: %s", m.Name, cmp.Or(m.FilesReason, s.endpoint.WhyUnready(m)))
 	}
 	s.endpoint.Load(m)
 	return nil
@@ -197,4 +198,26 @@ func (p *workerPool) recentWorkers() (ids []runner.ID, hasOlder bool) {
 	}
 	slices.SortFunc(ids, func(a, b runner.ID) int { return cmp.Compare(a.Task, b.Task) })
 	return ids, hasOlder
+}
+
+// RunningRequests lists a model's running requests, the oldest first. A tenant of "" means all.
+func (s *Serving) RunningRequests(name, tenant string) []apitype.RunningRequest {
+	return s.endpoint.RunningRequests(name, tenant)
+}
+
+// ForceUnload ends a model's running requests, and unloads it unless it must stay awake or is an adapter. It also ends the
+// last requests of a model that has been removed, and reports that.
+func (s *Serving) ForceUnload(name string) (isRemoved bool, err error) {
+	m, err := s.find(name)
+	if err != nil {
+		if s.endpoint.EndRequests(name) == 0 {
+			return false, err
+		}
+		return true, nil
+	}
+	if m.Base == "" && !m.StaysAwake() {
+		s.endpoint.Unload(m.Name) // This comes first, so that no queued request takes an ended one's place.
+	}
+	s.endpoint.EndRequests(m.Name)
+	return false, nil
 }

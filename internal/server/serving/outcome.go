@@ -8,9 +8,9 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/gpupool/gpupool/internal/models/cachescope"
 	"github.com/gpupool/gpupool/internal/models/catalog"
-	"github.com/gpupool/gpupool/internal/models/endpoint"
-	"github.com/gpupool/gpupool/internal/models/engine"
+	"github.com/gpupool/gpupool/internal/models/resolve"
 	"github.com/gpupool/gpupool/internal/models/revision"
 	"github.com/gpupool/gpupool/internal/models/schedule/event"
 )
@@ -49,17 +49,17 @@ func (s *Serving) storeTried(t event.RevisionTried) {
 	defer s.noteHosts(t.Model)
 	models := s.resolver.propose(nil, s.store.all()).models
 	m := models[t.Model]
-	if m == nil || m.Unprepared || cmp.Or(m.AdapterID, m.Launch) != t.Launch {
+	if m == nil || m.Unprepared || cmp.Or(m.AdapterID, m.Launching.Launch) != t.Launch {
 		return
 	}
-	if l := endpoint.ParseLaunch(t.Launch); t.Failure != "" && l.Separation == endpoint.Marked && !m.Unproven && !m.triesAdapters {
+	if l := cachescope.ParseLaunch(t.Launch); t.Failure != "" && l.Separation == cachescope.Marked && !m.Unproven && !m.TriesAdapters {
 		s.Log.Warn("a model does not start with marks, so its tenants are kept to their own slots", "model", m.Name, "err", t.Failure)
 		_ = s.addTemplate(context.Background(), m.Name, l.ID, "") // It logs its failure.
 		return
 	}
-	concerned := []*resolvedModel{m}
-	if t.Failure != "" && m.triesAdapters {
-		concerned = slices.DeleteFunc(slices.Collect(maps.Values(models)), func(a *resolvedModel) bool { return !a.isNewAdapterOf(m) })
+	concerned := []*resolve.Model{m}
+	if t.Failure != "" && m.TriesAdapters {
+		concerned = slices.DeleteFunc(slices.Collect(maps.Values(models)), func(a *resolve.Model) bool { return !a.IsNewAdapterOf(m) })
 		t.Failure = "model " + m.Name + " does not start with this adapter: " + t.Failure
 	}
 	for _, x := range concerned {
@@ -68,9 +68,9 @@ func (s *Serving) storeTried(t event.RevisionTried) {
 }
 
 // markRevision writes an outcome into the stored definition of a model, and reports whether that has changed.
-func (s *Serving) markRevision(def *catalog.Model, tried *resolvedModel, t event.RevisionTried) (changed bool) {
-	number := tried.stored.History.Latest().Number
-	wasRemoved := def.Key != tried.stored.Key
+func (s *Serving) markRevision(def *catalog.Model, tried *resolve.Model, t event.RevisionTried) (changed bool) {
+	number := tried.Stored.History.Latest().Number
+	wasRemoved := def.Key != tried.Stored.Key
 	if hasFailedSince := def.History.Serving().Latest().Number < number; wasRemoved || hasFailedSince {
 		return false
 	}
@@ -82,40 +82,10 @@ func (s *Serving) markRevision(def *catalog.Model, tried *resolvedModel, t event
 		return changed
 	}
 	rememberLoRA := func(d *catalog.Definition) (differs bool) {
-		differs = !reflect.DeepEqual(d.StartedLoRA, tried.LoRA)
-		d.StartedLoRA = tried.LoRA
+		differs = !reflect.DeepEqual(d.StartedLoRA, tried.Launching.LoRA)
+		d.StartedLoRA = tried.Launching.LoRA
 		return differs
 	}
 	hasNewLoRA := def.AmendRevision(number, rememberLoRA)
 	return changed || hasNewLoRA
-}
-
-// isNewAdapterOf reports whether rm is an untried adapter for which the engines of base must start differently.
-func (rm *resolvedModel) isNewAdapterOf(base *resolvedModel) bool {
-	if rm.Base != base.Name || rm.stored.History.Latest().State != revision.Untried {
-		return false
-	}
-	needs, has := withAdapter(engine.LoRA{}, rm, base), base.stored.StartedLoRA
-	return needs.Rank > has.Rank || needs.All != nil && !slices.Contains(has.All, rm.AsAdapter())
-}
-
-// resolveFallback fills in what comes back if a model fails: its last revision that worked, or else the same revision
-// without its new adapters.
-func (rs *resolver) resolveFallback(rm, base *resolvedModel) {
-	h, lora := rm.stored.History, rm.LoRA
-	state, previous := h.Latest().State, rm.stored
-	rm.Unproven = state != revision.Proven
-	rm.triesAdapters = rm.triesAdapters && (state == revision.Proven || state == revision.Started)
-	switch {
-	case rm.triesAdapters:
-		lora = previous.StartedLoRA
-	case h.Fallback() != nil:
-		previous = previous.At(h.Fallback())
-	default:
-		return
-	}
-	previous.History = nil
-	if p, err := rs.resolve(previous, base); err == nil {
-		rm.Previous, rm.previousFilesKey = &rs.sizeForPool(*p, base, lora).Model, p.filesKey
-	}
 }

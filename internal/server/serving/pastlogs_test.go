@@ -10,6 +10,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/endpoint"
+	"github.com/gpupool/gpupool/internal/models/resolve"
 	"github.com/gpupool/gpupool/internal/site/runner"
 	"github.com/gpupool/gpupool/internal/site/unittest"
 )
@@ -45,7 +46,7 @@ func TestQuietModelBesideALoudOne(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := servingWith(t, commandModel("quiet"))
 		s.pool.opts.WorkerCommand = []string{"1h"}
-		must(t, s.pool.Submit(t.Context(), endpoint.Submission{Class: endpoint.Class{Pool: "main", Request: work.Request{GPUs: 1}}}))
+		must(t, s.pool.Submit(t.Context(), endpoint.Submission{Class: resolve.Class{Pool: "main", Request: work.Request{GPUs: 1}}}))
 		time.Sleep(time.Minute)
 		log := cannedLogs{text: "quiet: hello\n" + strings.Repeat("loud: "+strings.Repeat(".", 1023)+"\n", 5000)}
 		read := func(model string, tail int, lost int64) [2]any {

@@ -16,6 +16,7 @@ import (
 	"github.com/gpupool/gpupool/internal/models/control"
 	"github.com/gpupool/gpupool/internal/models/endpoint"
 	"github.com/gpupool/gpupool/internal/models/hub"
+	"github.com/gpupool/gpupool/internal/models/resolve"
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 	"github.com/gpupool/gpupool/internal/server/loop"
 	"github.com/gpupool/gpupool/internal/server/loop/query"
@@ -31,14 +32,19 @@ const protocolLabel = "worker.protocol"
 
 // workerPool implements endpoint.Pool by running workers as tasks.
 type workerPool struct {
-	opts Options
+	opts *Options
 
 	mu      sync.Mutex
 	ids     []work.TaskID // workers that are unfinished or have failed recently
 	changed chan struct{} // closed and replaced whenever a worker may have changed
 }
 
-func newPool(o Options) *workerPool { return &workerPool{opts: o, changed: make(chan struct{})} }
+// newPool also completes o, because the pool is the hardware of o.server.
+func newPool(o *Options) *workerPool {
+	p := &workerPool{opts: o, changed: make(chan struct{})}
+	o.server = newServer(o, p)
+	return p
+}
 
 // watch tracks workers through the event loop's state changes until ctx ends. It calls reloadModels when the model
 // definitions or the available GPU models may have changed.
@@ -149,7 +155,7 @@ func locate(t *endpoint.Task, w query.Worker) {
 		if t.IsShare {
 			t.SliceMiB = slice.Share.MemMiB
 		} else if slice.Profile != "" {
-			t.SliceMiB = sliceMemoryMiB(w.GPU, work.Request{Profile: slice.Profile})
+			t.SliceMiB = resolve.SliceMiB(w.GPU, work.Request{Profile: slice.Profile})
 		}
 	}
 }
@@ -161,7 +167,7 @@ func (p *workerPool) spec(c endpoint.Submission) work.Spec {
 	if c.AnyUser && p.opts.Machine.DefaultUser != nil { // Without a default user, the task runs as root anyway.
 		s.User = &work.User{Name: "root"}
 	}
-	if p.opts.runsDirectlyOnServerHost(c.Class) {
+	if p.opts.server.SeesFilesOf(c.Image) {
 		s.Env = hub.Inherited(os.Environ())
 	}
 	if p.opts.Remote {
@@ -177,7 +183,7 @@ func (p *workerPool) spec(c endpoint.Submission) work.Spec {
 	return s
 }
 
-func containerOf(c endpoint.Class) work.Container {
+func containerOf(c resolve.Class) work.Container {
 	return work.Container{Image: c.Image, Volumes: c.Volumes, Network: c.Network}
 }
 

@@ -8,40 +8,25 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/gpupool/gpupool/client/apitype"
 	core "github.com/gpupool/gpupool/internal/core/engine"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/endpoint"
+	"github.com/gpupool/gpupool/internal/models/modelfile"
+	"github.com/gpupool/gpupool/internal/models/resolve"
 	"github.com/gpupool/gpupool/internal/site"
 	"github.com/gpupool/gpupool/internal/site/people"
 	"github.com/gpupool/gpupool/internal/site/runner"
 	"github.com/gpupool/gpupool/internal/site/unittest"
 )
 
-func TestWhichUsersShareWorkers(t *testing.T) {
-	root, whole := Machine{SwitchesUsers: true}, work.Request{GPUs: 1}
-	for name, c := range map[string]struct {
-		o     Options
-		class endpoint.Class
-		want  bool
-	}{
-		"processes":             {Options{Machine: root}, endpoint.Class{Request: whole}, true},
-		"locked GPUs":           {Options{}, endpoint.Class{Request: whole}, false},
-		"fractions":             {Options{Machine: root}, endpoint.Class{Request: work.Request{Milli: 500}}, false},
-		"containers":            {Options{Machine: root}, endpoint.Class{Request: whole, Image: "i"}, false},
-		"pods":                  {Options{Machine: root, Remote: true}, endpoint.Class{Request: whole, Image: "i"}, true},
-		"pods without an image": {Options{Machine: root, Remote: true}, endpoint.Class{Request: whole}, false},
-	} {
-		c.class.User = &work.User{UID: 54321}
-		if got, _ := c.o.sharedClass(c.class); (got.User == nil) != c.want {
-			t.Errorf("%s: got %s", name, got)
-		}
-	}
-}
-
 func TestSharedWorkerIsRoot(t *testing.T) {
-	p := newPool(Options{Machine: Machine{SwitchesUsers: true, DefaultUser: &people.Account{User: work.User{UID: 54321}}}})
-	class, _ := p.opts.sharedClass(endpoint.Class{Pool: "p", Request: work.Request{GPUs: 1}})
-	spec := p.spec(endpoint.Submission{Class: class})
+	o := host(t)
+	o.Machine.SwitchesUsers, o.Machine.DefaultUser = true, &people.Account{User: work.User{UID: 54321}}
+	s := New(o)
+	m, err := s.resolver.resolveWith(newStored(apitype.ModelSpec{Name: "m", Command: []string{"sleep"}, Pool: "p"}, nil, nil), modelfile.Info{})
+	must(t, err)
+	spec := s.pool.spec(endpoint.Submission{Class: m.Scheduling.Workers})
 	unittest.Equal(t, "user", spec.User.UID, 0)
 	// Running workers have this label. If it changed, an upgrade of the server would release them all.
 	unittest.Equal(t, "class", spec.Labels[classLabel], `{"pool":"p","request":{"gpus":1},"any_user":true}`)
@@ -66,7 +51,7 @@ func TestRunningWorker(t *testing.T) {
 		s := servingWith(t, commandModel("m"))
 		s.pool.opts.WorkerCommand = []string{"1h"}
 		s.Programs = cannedLogs{text: "m: one\nm2: other\nm: two\n"}
-		must(t, s.pool.Submit(t.Context(), endpoint.Submission{Class: endpoint.Class{Pool: "main", Request: work.Request{GPUs: 1}}}))
+		must(t, s.pool.Submit(t.Context(), endpoint.Submission{Class: resolve.Class{Pool: "main", Request: work.Request{GPUs: 1}}}))
 		go s.pool.watch(t.Context(), func() {})
 		time.Sleep(time.Minute)
 		reading := s.sampleGPUs()
@@ -113,6 +98,6 @@ func TestRunningWorker(t *testing.T) {
 func TestWorkerEnvironment(t *testing.T) {
 	t.Setenv("HF_HOME", "/cache")
 	class := endpoint.Submission{HostMiB: 7}
-	unittest.Contains(t, "local", newPool(Options{}).spec(class).Env, "HF_HOME=/cache")
-	unittest.Equal(t, "pod", newPool(Options{Remote: true}).spec(class).Env, []string{runner.HostMiBPerGPUEnvPrefix + "7"})
+	unittest.Contains(t, "local", newPool(&Options{}).spec(class).Env, "HF_HOME=/cache")
+	unittest.Equal(t, "pod", newPool(&Options{Remote: true}).spec(class).Env, []string{runner.HostMiBPerGPUEnvPrefix + "7"})
 }

@@ -1,7 +1,6 @@
 package serving
 
 import (
-	"fmt"
 	"os"
 	"path/filepath"
 	"testing"
@@ -45,7 +44,7 @@ func TestNewEmbedderMustNameItsPooling(t *testing.T) {
 	must(t, s.store.save(ctx, newStored(spec("old"), nil, nil))) // as an earlier release did
 	unittest.Contains(t, "change a stored one", set("old", "stall_timeout", apitype.ModelSpec{}), "")
 	unittest.Contains(t, "add it again", s.Put(ctx, spec("old"), nil), "")
-	unittest.Contains(t, "its warning", fmt.Sprint(s.resolver.propose(nil, s.store.all()).models["old"].poolingWarnings()), "last token")
+	unittest.Contains(t, "its warning", s.Fit("old").Warnings, "last token")
 }
 
 func TestConfiguredEmbedderNeedsItsPoolingOnlyWhenNew(t *testing.T) {

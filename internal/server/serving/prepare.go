@@ -15,8 +15,10 @@ import (
 	"github.com/gpupool/gpupool/internal/models/catalog"
 	"github.com/gpupool/gpupool/internal/models/engine"
 	"github.com/gpupool/gpupool/internal/models/inspect"
+	"github.com/gpupool/gpupool/internal/models/modelfile"
 	"github.com/gpupool/gpupool/internal/models/phase"
 	"github.com/gpupool/gpupool/internal/models/prepare"
+	"github.com/gpupool/gpupool/internal/models/resolve"
 	"github.com/gpupool/gpupool/internal/site/people"
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
@@ -135,15 +137,15 @@ func (pr *preparer) outcome(def *catalog.Model) (isPending bool, failure string)
 }
 
 // needsPreparation reports whether a model has no result that is up to date. m is what is served for it.
-func (pr *preparer) needsPreparation(def *catalog.Model, m *resolvedModel) bool {
+func (pr *preparer) needsPreparation(def *catalog.Model, m *resolve.Model) bool {
 	// Without a pod template there is no volume, so a pod could only find files in its image.
-	source := m.options.Source
+	source := m.Options.Source
 	if def.Source == "" && (!pr.inPod(def) || source == "" || len(pr.PodTemplate) == 0 && !filepath.IsAbs(source)) {
 		return false
 	}
 	p := def.Prepared
-	return !def.IsPrepared() || p.Expired || p.Template != pr.templateDigest() ||
-		def.Source != "" && pr.isSizedForOtherGPUs(def, m.Class.Pool)
+	return !def.IsPrepared() || p.Expired || p.Template != pr.server.PodTemplateDigest ||
+		def.Source != "" && pr.isSizedForOtherGPUs(def, m.Scheduling.Workers.Pool)
 }
 
 // isSizedForOtherGPUs reports whether a source's command was chosen for GPUs that its pool no longer has. The nodes of a
@@ -251,7 +253,7 @@ func (pr *preparer) runPreparation(ctx context.Context, def catalog.Model, p *pr
 
 // prepare reads or downloads a model's files. It returns a result even with an error.
 func (pr *preparer) prepare(ctx context.Context, def catalog.Model, progress func(string)) (*catalog.Prepared, error) {
-	p := &catalog.Prepared{For: def.Inputs(), Template: pr.templateDigest(), GPUMiB: pr.pool.largestGPUMiB(&def)}
+	p := &catalog.Prepared{For: def.Inputs(), Template: pr.server.PodTemplateDigest, GPUMiB: pr.pool.largestGPUMiB(&def)}
 	files, host, err := pr.inspect(ctx, def, p, progress, false /* dryRun */)
 	p.Files, p.Spec, p.Commit = files.Info, files.Job.Spec, files.Job.Commit
 	p.ParserNote = files.Job.ParserNote
@@ -266,17 +268,17 @@ func (pr *preparer) prepare(ctx context.Context, def catalog.Model, progress fun
 // inspect runs a preparation for the GPUs of p.GPUMiB, and sets p.HostGPUs. host is where its pod ran, if it needed one.
 func (pr *preparer) inspect(ctx context.Context, def catalog.Model, p *catalog.Prepared, progress func(string), dryRun bool,
 ) (files inspect.Files, host string, _ error) {
-	m, err := pr.resolver.resolve(def, nil)
+	m, err := pr.resolver.resolveWith(def, modelfile.Info{}) // Only its command matters here.
 	secrets, secretErr := pr.Machine.secretEnv(def.Secrets)
 	if err := cmp.Or(ctx.Err(), err, secretErr); err != nil {
 		return files, "", err
 	}
-	job, hosts := pr.jobFor(def, m.Class.Pool, p.GPUMiB)
+	job, hosts := pr.jobFor(def, m.Scheduling.Workers.Pool, p.GPUMiB)
 	job.DryRun = dryRun
-	if p.HostGPUs = pr.Loop.WorkingHostGPUs(m.Class.Pool); p.HostGPUs > 0 && !pr.Remote {
+	if p.HostGPUs = pr.Loop.WorkingHostGPUs(m.Scheduling.Workers.Pool); p.HostGPUs > 0 && !pr.Remote {
 		job.HostGPUs = min(job.HostGPUs, p.HostGPUs)
 	}
-	q := inspect.Request{Dir: def.Dir, Env: slices.Concat(def.Env, secrets), Source: m.options.Source, Revision: m.options.Revision, Progress: progress}
+	q := inspect.Request{Dir: def.Dir, Env: slices.Concat(def.Env, secrets), Source: m.Options.Source, Revision: m.Options.Revision, Progress: progress}
 	if def.Source != "" {
 		q.Job = &job
 	}

@@ -16,6 +16,7 @@ import (
 	"github.com/gpupool/gpupool/internal/models/inspect"
 	"github.com/gpupool/gpupool/internal/models/modelfile/modelfiletest"
 	"github.com/gpupool/gpupool/internal/models/prepare"
+	"github.com/gpupool/gpupool/internal/models/resolve"
 	"github.com/gpupool/gpupool/internal/models/schedule/event"
 	"github.com/gpupool/gpupool/internal/site"
 	"github.com/gpupool/gpupool/internal/site/runner"
@@ -59,8 +60,8 @@ func TestPreparation(t *testing.T) {
 	o, pods := host(t), &inProcessPods{}
 	o.Remote, o.Pods, o.Programs, o.DefaultPool = true, pods, pods, "main"
 	s := New(o)
-	served := func() *resolvedModel { return s.resolver.propose(nil, s.store.all()).models["m"] }
-	settle := func(err error) *resolvedModel {
+	served := func() *resolve.Model { return s.resolver.propose(nil, s.store.all()).models["m"] }
+	settle := func(err error) *resolve.Model {
 		if t.Helper(); err != nil {
 			t.Fatal(err)
 		}
@@ -69,10 +70,10 @@ func TestPreparation(t *testing.T) {
 			s.preparer.syncPreparations(t.Context(), &wg)
 			wg.Wait()
 		}
-		s.storeTried(event.RevisionTried{Model: "m", Launch: served().Launch})
+		s.storeTried(event.RevisionTried{Model: "m", Launch: served().Launching.Launch})
 		return served()
 	}
-	set := func(field string, spec apitype.ModelSpec) *resolvedModel {
+	set := func(field string, spec apitype.ModelSpec) *resolve.Model {
 		return settle(s.Update(t.Context(), "m", apitype.ModelUpdate{Fields: []string{field}, Spec: spec}, nil))
 	}
 
@@ -86,17 +87,17 @@ func TestPreparation(t *testing.T) {
 		t.Fatalf("before its download: %v, %+v", err, s.Models("", false))
 	}
 	first := settle(nil)
-	if text := strings.Join(slices.Concat(first.Command, first.Env), " "); first.Memory.WeightsMiB == 0 || !slices.Equal(first.FilesOn, []string{"node1"}) ||
+	if text := strings.Join(slices.Concat(first.Launching.Command, first.Launching.Env), " "); first.Scheduling.Memory.WeightsMiB == 0 || !slices.Equal(first.Scheduling.FilesOn, []string{"node1"}) ||
 		!strings.Contains(text, "/snapshots/"+hubtest.Commit) || !strings.Contains(text, "--seed 7") || !strings.Contains(text, prepare.JobVariable) {
-		t.Fatalf("after its download: %+v", first.Model)
+		t.Fatalf("after its download: %+v", first)
 	}
 
 	s = New(o)
-	if m := set("ttl", apitype.ModelSpec{TTL: "1h"}); m.Launch != first.Launch || len(pods.requests) != 1 {
+	if m := set("ttl", apitype.ModelSpec{TTL: "1h"}); m.Launching.Launch != first.Launching.Launch || len(pods.requests) != 1 {
 		t.Errorf("a restart and a new TTL prepared it again: %d requests", len(pods.requests))
 	}
 	m := set("image", apitype.ModelSpec{Image: "bad"})
-	if r := s.Models("", true)[0].Revision; m.Launch != first.Launch || r == nil || !strings.Contains(r.Failure, "ImagePullBackOff") {
+	if r := s.Models("", true)[0].Revision; m.Launching.Launch != first.Launching.Launch || r == nil || !strings.Contains(r.Failure, "ImagePullBackOff") {
 		t.Errorf("with a bad image it serves %s, and its revision is %+v", m.Image, r)
 	}
 	if m := set("image", apitype.ModelSpec{Image: "vllm:2"}); m.Image != "vllm:2" || pods.requests[1].Job.Commit != hubtest.Commit {
@@ -105,8 +106,8 @@ func TestPreparation(t *testing.T) {
 	if set("source", apitype.ModelSpec{Source: "org/m"}); pods.requests[2].Job.Commit != "" {
 		t.Error("naming the source again must look up its branch")
 	}
-	if m := set("command", apitype.ModelSpec{Command: []string{"vllm", "serve", dir, "--port", "$PORT"}}); m.Source != "" || m.files.Path != dir {
-		t.Errorf("with a command of its own, its source is %q and its files are %+v", m.Source, m.files)
+	if m := set("command", apitype.ModelSpec{Command: []string{"vllm", "serve", dir, "--port", "$PORT"}}); m.Source != "" || m.Files.Path != dir {
+		t.Errorf("with a command of its own, its source is %q and its files are %+v", m.Source, m.Files)
 	}
 }
 

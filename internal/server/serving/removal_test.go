@@ -13,6 +13,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/endpoint"
 	"github.com/gpupool/gpupool/internal/models/modelfile/modelfiletest"
+	"github.com/gpupool/gpupool/internal/models/resolve"
 	"github.com/gpupool/gpupool/internal/site"
 	"github.com/gpupool/gpupool/internal/site/runner"
 	"github.com/gpupool/gpupool/internal/site/unittest"
@@ -57,7 +58,7 @@ func TestPredecessorsLogStaysHiddenAfterARestart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := servingWith(t, commandModel("m"))
 		s.pool.opts.WorkerCommand = []string{"1h"}
-		must(t, s.pool.Submit(t.Context(), endpoint.Submission{Class: endpoint.Class{Pool: "main", Request: work.Request{GPUs: 1}}}))
+		must(t, s.pool.Submit(t.Context(), endpoint.Submission{Class: resolve.Class{Pool: "main", Request: work.Request{GPUs: 1}}}))
 		time.Sleep(time.Minute)
 		s.Programs = seekableLogs{s.Programs, "m: old\n"}
 		must(t, s.Remove(t.Context(), "m"))

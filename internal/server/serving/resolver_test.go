@@ -18,8 +18,9 @@ import (
 
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/engine"
-	"github.com/gpupool/gpupool/internal/models/endpoint"
+	"github.com/gpupool/gpupool/internal/models/catalog"
 	"github.com/gpupool/gpupool/internal/models/modelfile/modelfiletest"
+	"github.com/gpupool/gpupool/internal/models/resolve"
 	"github.com/gpupool/gpupool/internal/server/datadir"
 )
 
@@ -38,59 +39,31 @@ func vllmModel(t *testing.T, name string, spec modelfiletest.Spec, options ...st
 	return apitype.ModelSpec{Name: name, Command: append([]string{program, "serve", modelfiletest.Write(t, t.TempDir(), spec)}, options...)}
 }
 
-func (s *Serving) described(name string) *resolvedModel {
+func (s *Serving) described(name string) *resolve.Model {
 	return s.resolver.propose(nil, s.store.all()).models[name]
-}
-
-func TestModelsKeepOffGPUsThatAreTooSmall(t *testing.T) {
-	s := New(host(t))
-	fleet := []device{{"L4", 23034, 23034}, {"L40S", 46068, 46068}, {"H100", 81559, 81559}}
-	opaque := apitype.ModelSpec{Name: "m", Command: []string{"sleep"}}
-	remote := vllmModel(t, "m", modelfiletest.Tiny())
-	remote.Command[2] = "example/not-downloaded"
-	for what, c := range map[string]struct {
-		spec   apitype.ModelSpec
-		lesson endpoint.LearnedMemory
-		want   []string // nil is any
-	}{
-		"a small model":           {vllmModel(t, "m", modelfiletest.Tiny()), endpoint.LearnedMemory{}, nil},
-		"28 GiB of weights":       {vllmModel(t, "m", modelfiletest.Qwen14B()), endpoint.LearnedMemory{}, []string{"L40S", "H100"}},
-		"a long context":          {vllmModel(t, "m", modelfiletest.Qwen14B(), "--max-model-len", "128K"), endpoint.LearnedMemory{}, []string{"H100"}},
-		"a learned KV cache size": {vllmModel(t, "m", modelfiletest.Tiny()), endpoint.LearnedMemory{MinKVMiB: 30 << 10}, []string{"L40S", "H100"}},
-		"an unknown size":         {remote, endpoint.LearnedMemory{}, []string{"H100"}},
-		"any command":             {opaque, endpoint.LearnedMemory{}, nil},
-		"after out of memory":     {opaque, endpoint.LearnedMemory{OOMDeviceMiB: 23034}, []string{"L40S", "H100"}},
-	} {
-		must(t, s.Put(t.Context(), c.spec, nil))
-		d := *s.described("m")
-		d.learnedMemory = c.lesson
-		if d.chooseGPUs(fleet); !slices.Equal(d.Class.Request.Models, c.want) {
-			t.Errorf("%s: got %v, want %v", what, d.Class.Request.Models, c.want)
-		}
-	}
 }
 
 func TestLessonsOutliveTheServerButNotTheCommand(t *testing.T) {
 	o := host(t)
 	s, spec := New(o), vllmModel(t, "m", modelfiletest.Tiny())
 	must(t, s.Put(t.Context(), spec, nil))
-	s.described("m").OnMemoryLearned(endpoint.LearnedMemory{MinKVMiB: 20 << 10, MeasuredMiB: 5000, KVDemandTokens: 200_000})
-	s.storeLearned(<-s.resolver.memoryUpdates)
+	s.queueLearned(s.described("m"), catalog.LearnedMemory{MinKVMiB: 20 << 10, MeasuredMiB: 5000, KVDemandTokens: 200_000})
+	s.storeLearned(<-s.memoryUpdates)
 
 	s = New(o)
 	d := s.described("m")
-	if d.Memory.MinKVMiB != 20<<10 || d.Memory.KVDemandTokens != 200_000 || !strings.Contains(learnedText(d.learnedMemory), "a KV cache of 20.0 GiB") {
-		t.Errorf("after a restart: got %+v", d.Memory)
+	if d.Scheduling.Memory.MinKVMiB != 20<<10 || d.Scheduling.Memory.KVDemandTokens != 200_000 || !strings.Contains(s.Fit("m").Summary, "a KV cache of 20.0 GiB") {
+		t.Errorf("after a restart: got %+v", d.Scheduling.Memory)
 	}
-	if d.OnMemoryLearned(endpoint.LearnedMemory{MinKVMiB: 20 << 10, MeasuredMiB: 5010, KVDemandTokens: 150_000}); len(s.resolver.memoryUpdates) > 0 {
+	if s.queueLearned(d, catalog.LearnedMemory{MinKVMiB: 20 << 10, MeasuredMiB: 5010, KVDemandTokens: 150_000}); len(s.memoryUpdates) > 0 {
 		t.Error("a measurement that hardly differs would be stored")
 	}
-	if d.OnMemoryLearned(endpoint.LearnedMemory{KVDemandTokens: 50_000}); len(s.resolver.memoryUpdates) == 0 {
+	if s.queueLearned(d, catalog.LearnedMemory{KVDemandTokens: 50_000}); len(s.memoryUpdates) == 0 {
 		t.Error("a load that has fallen to a quarter would not be stored")
 	}
 	spec.Command = append(spec.Command, "--max-model-len", "64")
 	must(t, s.Put(t.Context(), spec, nil))
-	if got := s.described("m").learnedMemory; !reflect.ValueOf(got).IsZero() {
+	if got := s.described("m").Learned; !reflect.ValueOf(got).IsZero() {
 		t.Errorf("with another command: got %+v", got)
 	}
 }
@@ -123,7 +96,7 @@ func TestEngineKeysAreNotInTheJournal(t *testing.T) {
 
 func TestAddingAModelDescribesNoOther(t *testing.T) {
 	s := New(host(t))
-	var first *resolvedModel
+	var first *resolve.Model
 	for i := range 3 {
 		must(t, s.Put(t.Context(), vllmModel(t, fmt.Sprint("m", i), modelfiletest.Tiny()), nil))
 		if i == 0 {
@@ -140,21 +113,21 @@ func TestFilesThatHangDelayOnlyTheirModel(t *testing.T) {
 		reader, thaw := newFileReader(func() {}), make(chan struct{})
 		var hung *fileRead
 		for i := range 20 {
-			hung = reader.get(fmt.Sprint(i), func() fileMetadata { <-thaw; return fileMetadata{} })
+			hung = reader.get(fmt.Sprint(i), func() resolve.Files { <-thaw; return resolve.Files{} })
 		}
-		reader.get("timed out", func() fileMetadata { return fileMetadata{err: errReading} })
+		reader.get("timed out", func() resolve.Files { return resolve.Files{Err: resolve.ErrReading} })
 		synctest.Wait()
 		ctx, cancel := context.WithTimeout(t.Context(), filesTimeout)
 		defer cancel()
-		if !reader.get("good", func() fileMetadata { return fileMetadata{} }).wait(ctx) || !errors.Is(hung.result().err, errReading) {
+		if !awaitRead(ctx, reader.get("good", func() resolve.Files { return resolve.Files{} }).result()) || !errors.Is(hung.result().Err, resolve.ErrReading) {
 			t.Error("a model waited for the files of others")
 		}
 		if synctest.Wait(); reader.current("timed out") != nil {
 			t.Error("files that timed out would never be read again")
 		}
 		close(thaw)
-		if hung.wait(t.Context()); hung.result().err != nil {
-			t.Error(hung.result().err)
+		if awaitRead(t.Context(), hung.result()); hung.result().Err != nil {
+			t.Error(hung.result().Err)
 		}
 	})
 }
@@ -185,7 +158,7 @@ func TestCheckStoresNothing(t *testing.T) {
 func TestParallelGivesLlamaCPPItsSlots(t *testing.T) {
 	s := New(host(t))
 	must(t, s.Put(t.Context(), apitype.ModelSpec{Name: "m", Engine: "llama.cpp", Command: []string{"sleep"}, Parallel: 8}, nil))
-	if env := s.described("m").Env; !slices.Contains(env, "LLAMA_ARG_N_PARALLEL=8") {
+	if env := s.described("m").Launching.Env; !slices.Contains(env, "LLAMA_ARG_N_PARALLEL=8") {
 		t.Errorf("got %q", env)
 	}
 }

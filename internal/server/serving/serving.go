@@ -20,9 +20,11 @@ import (
 	"github.com/gpupool/gpupool/internal/models/control"
 	"github.com/gpupool/gpupool/internal/models/endpoint"
 	"github.com/gpupool/gpupool/internal/models/openai"
+	"github.com/gpupool/gpupool/internal/models/resolve"
 	"github.com/gpupool/gpupool/internal/models/schedule"
 	"github.com/gpupool/gpupool/internal/server/audit"
 	"github.com/gpupool/gpupool/internal/server/loop"
+	"github.com/gpupool/gpupool/internal/server/modeladvice"
 	"github.com/gpupool/gpupool/internal/server/modelhistory"
 	"github.com/gpupool/gpupool/internal/site"
 )
@@ -59,6 +61,8 @@ type Options struct {
 	SharedHome      bool                                          // remote workers without an image see the same files as this server
 	PodTemplate     []byte                                        // of remote workers
 	CountTransition func(model string, t apitype.ModelTransition) // may be nil
+
+	server *resolve.Server // derived from the fields above
 }
 
 // Serving is a server's model gateway, with its model definitions and workers. Gateway handles the HTTP requests, and
@@ -81,12 +85,13 @@ type Serving struct {
 	reload   chan struct{} // triggers syncEndpoint
 	ready    chan struct{} // closed when Run has passed the models to the endpoint
 
-	contextPlans contextPlans
-	announced    sync.Map // an announcedNeed for each pool
+	adviser       *modeladvice.Adviser
+	memoryUpdates chan memoryUpdate
+	announced     sync.Map // an announcedNeed for each pool
 
 	loadedMu  sync.Mutex
-	loaded    []*resolvedModel // as last passed to the endpoint; nil before that
-	selectors []endpoint.Model // likewise
+	loaded    []*resolve.Model // as last passed to the endpoint; nil before that
+	selectors []*resolve.Model // likewise
 	skipped   map[string]error // the unusable models, which have been logged
 
 	beforeHold atomic.Pointer[listing] // what is listed while changes are held; otherwise nil
@@ -96,15 +101,15 @@ type Serving struct {
 func New(o Options) *Serving {
 	autoscaled := o.isAutoscaled()
 	s := &Serving{
-		Options: o,
-		pool:    newPool(o),
-		usage:   readUsage(o.UsageFile, o.Log),
-		ownUser: ownUser(),
-		reload:  make(chan struct{}, 1),
-		ready:   make(chan struct{}),
+		Options:       o,
+		usage:         readUsage(o.UsageFile, o.Log),
+		ownUser:       ownUser(),
+		memoryUpdates: make(chan memoryUpdate, 256),
+		reload:        make(chan struct{}, 1),
+		ready:         make(chan struct{}),
 	}
+	s.pool = newPool(&s.Options)
 	answers := &s.answers
-	s.contextPlans.byPool = map[string]contextPlan{}
 	s.connectParts()
 	s.History = modelhistory.New(o.Requests, s.sampleGPUs)
 	s.History.Totals.TenantCreated = func(name string) time.Time { return o.Loop.Auth().Tenants[name].Created.Std() }
@@ -121,7 +126,10 @@ func New(o Options) *Serving {
 		OnReport:        s.History.Observe,
 		OnTransition:    s.recordTransition,
 		OnTried:         s.queueOutcome,
+		OnLearned:       s.queueLearned,
+		ReadSecrets:     s.resolver.readSecrets,
 	})
+	s.adviser = &modeladvice.Adviser{Server: s.server, Loop: o.Loop, Endpoint: s.endpoint, History: s.History, SelectedHosts: s.selectedHosts}
 	if o.Pods != nil {
 		s.endpoint.Pinger = o.Pods.Pinger
 	}
@@ -146,10 +154,9 @@ func (s *Serving) connectParts() {
 	}}
 	s.resolver = &resolver{
 		Options: o, pool: s.pool, keys: keys, files: newFileReader(s.requestSync),
-		pastRequests:  func(model string) int64 { return s.usage.requests(model) },
-		captureSlots:  semaphore(),
-		memoryUpdates: make(chan memoryUpdate, 256),
-		resolved:      map[string]*cacheEntry{},
+		pastRequests: func(model string) int64 { return s.usage.requests(model) },
+		captureSlots: semaphore(),
+		resolved:     map[cacheKey]*resolution{},
 	}
 	s.preparer = &preparer{
 		Options: o, store: s.store, resolver: s.resolver, pool: s.pool, syncEndpoint: s.syncEndpoint, requestSync: s.requestSync,
@@ -208,7 +215,7 @@ func (s *Serving) Run(ctx context.Context) {
 				return
 			case <-refresh:
 				s.usage.refresh()
-			case update := <-s.resolver.memoryUpdates:
+			case update := <-s.memoryUpdates:
 				s.storeLearned(update)
 			}
 		}
@@ -277,17 +284,7 @@ func (s *Serving) syncEndpoint() {
 
 	s.loaded, s.selectors = all, selectors
 	s.resolver.prune(stored)
-	served := make(map[string]bool, len(all))
-	for _, d := range all {
-		served[d.filesKey], served[d.previousFilesKey] = true, true
-	}
-	s.resolver.files.keepOnly(func(name, key string) bool { return served[key] || unusable[name] != nil })
-
-	models := make([]endpoint.Model, len(all))
-	for i, d := range all {
-		models[i] = d.Model
-	}
-	s.endpoint.ReplaceModels(slices.Concat(models, selectors))
+	s.endpoint.ReplaceModels(slices.Concat(all, selectors))
 }
 
 // holdChanges keeps changes of the store from the endpoint and from listings. publish passes them on in that order, so
@@ -318,10 +315,8 @@ func (s *Serving) onDownloaded(name string) {
 	}
 	go func() {
 		s.store.amend(name, func(def *catalog.Model) bool { return def.Source == "" && def.ExpirePrepared() })
-		// No change is proposed here: propose only serves to resolve the stored models and index them by name.
-		if d := s.resolver.propose(nil, s.store.all()).models[name]; d != nil && d.metadataRead != nil {
-			s.resolver.files.refresh(d.filesKey, d.metadataRead)
-			if s.resolver.files.current(d.filesKey) == d.metadataRead { // The read timed out, so the next call repeats it.
+		if m := s.resolver.propose(nil, s.store.all()).models[name]; m != nil {
+			if !s.resolver.files.refresh(readKey(&m.Stored, &m.Stored)) { // The read timed out, so the next call repeats it.
 				s.reread.Delete(name)
 			}
 			s.requestSync()

@@ -13,6 +13,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/journal/memory"
 	"github.com/gpupool/gpupool/internal/models/endpoint"
+	"github.com/gpupool/gpupool/internal/models/resolve"
 	"github.com/gpupool/gpupool/internal/server/loop"
 	"github.com/gpupool/gpupool/internal/site"
 	"github.com/gpupool/gpupool/internal/site/driver/fake"
@@ -85,7 +86,7 @@ func TestFailed(t *testing.T) {
 	if err := s.store.ensureTenant(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	if err := s.pool.Submit(t.Context(), endpoint.Submission{Class: endpoint.Class{Pool: "main", Request: work.Request{GPUs: 1}}}); err != nil {
+	if err := s.pool.Submit(t.Context(), endpoint.Submission{Class: resolve.Class{Pool: "main", Request: work.Request{GPUs: 1}}}); err != nil {
 		t.Fatal(err)
 	}
 	for late := time.Now().Add(time.Minute); ; time.Sleep(10 * time.Millisecond) {

@@ -12,7 +12,6 @@ import (
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/catalog"
-	"github.com/gpupool/gpupool/internal/models/endpoint"
 	"github.com/gpupool/gpupool/internal/models/modelfile/modelfiletest"
 	"github.com/gpupool/gpupool/internal/site/unittest"
 )
@@ -64,12 +63,12 @@ func TestEachConfiguredModelStandsAlone(t *testing.T) {
 	must(t, s.reloader.applyConfigured(t.Context()))
 	changed, removed, err := s.Reload(t.Context(), ConfigFile{Models: []apitype.ModelSpec{model("kept", late), model("new", "sleep"), nobodys}})
 	must(t, err)
-	unittest.Equal(t, "changed, removed and served", slices.Concat(changed, removed, s.described("kept").Command), []string{"new", "old", "sleep"})
+	unittest.Equal(t, "changed, removed and served", slices.Concat(changed, removed, s.described("kept").Launching.Command), []string{"new", "old", "sleep"})
 	unittest.Contains(t, "reason", s.Models("", true)[0].Reason, late)
 	unittest.Contains(t, "reason", s.Models("", true)[2].Reason, "no-such-user")
 	must(t, os.WriteFile(late, nil, 0o700))
 	s.reloader.retryProblems(t.Context())
-	unittest.Equal(t, "once it is installed", s.Models("", true)[0].Reason+s.described("kept").Command[0], late)
+	unittest.Equal(t, "once it is installed", s.Models("", true)[0].Reason+s.described("kept").Launching.Command[0], late)
 }
 
 func TestPutRefusesConflictsAndMisfits(t *testing.T) {
@@ -134,11 +133,11 @@ func TestConfiguredModelsAreReadOnly(t *testing.T) {
 
 func TestMeasurementsAccumulate(t *testing.T) {
 	s := servingWith(t, commandModel("m"))
-	for _, l := range []endpoint.LearnedMemory{{MeasuredMiB: 500}, {MaxKVMiB: 10, OOMDeviceMiB: 900}} {
+	for _, l := range []catalog.LearnedMemory{{MeasuredMiB: 500}, {MaxKVMiB: 10, OOMDeviceMiB: 900}} {
 		s.storeLearned(memoryUpdate{"removed", 1, catalog.Learned{LearnedMemory: l}})
 		s.storeLearned(memoryUpdate{"m", 1, catalog.Learned{LearnedMemory: l}})
 	}
-	unittest.Equal(t, "stored", s.store.all()[0].Learned.LearnedMemory, endpoint.LearnedMemory{MeasuredMiB: 500, OOMDeviceMiB: 900})
+	unittest.Equal(t, "stored", s.store.all()[0].Learned.LearnedMemory, catalog.LearnedMemory{MeasuredMiB: 500, OOMDeviceMiB: 900})
 }
 
 func TestRefusedEntryKeepsItsModelAndIsItsProblem(t *testing.T) {
@@ -158,7 +157,7 @@ func TestRefusedEntryKeepsItsModelAndIsItsProblem(t *testing.T) {
 	_, _, err := s.Reload(t.Context(), ConfigFile{Refused: map[string]error{"kept": errors.New("bad pool")}})
 	must(t, err)
 	unittest.Equal(t, "at a reload", problems(), []string{"kept: bad pool"})
-	unittest.Equal(t, "served", s.described("kept").Command, []string{"sleep"})
+	unittest.Equal(t, "served", s.described("kept").Launching.Command, []string{"sleep"})
 }
 
 // A script that sees its change in the list, or the end of the reload in the log, sends its requests at once.

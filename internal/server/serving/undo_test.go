@@ -88,6 +88,6 @@ func TestUndoGivesAnAliasBack(t *testing.T) {
 	s := servingWith(t, old, commandModel("new"))
 	must(t, s.Update(t.Context(), "new", apitype.ModelUpdate{Fields: []string{"aliases"}, Spec: old}, nil))
 	must(t, s.Undo(t.Context(), "new", 0, nil, allowAny))
-	unittest.Equal(t, "differences", s.endpoint.Catalogue().Find("chat", "").Diff(old), []string{"engine"})
+	unittest.Equal(t, "differences", s.endpoint.Catalogue().Find("chat", "").Stored.Diff(old), nil)
 	unittest.Equal(t, "the other's aliases", len(s.described("new").Aliases), 0)
 }

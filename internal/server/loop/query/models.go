@@ -140,21 +140,14 @@ func hostGPU(e *engine.Engine, n int) sizing.GPU {
 	return out
 }
 
-// ModelHost is a host as models see it.
-type ModelHost struct {
-	GPUs   []sizing.GPU
-	MemMiB int64
-	Alone  bool // its pool has no other host with GPUs
-}
-
 // LargestHost returns the host of a pool that has the most GPU memory. Unless among is nil, only those hosts count.
-func (r Reader) LargestHost(pool string, among []string) ModelHost {
+func (r Reader) LargestHost(pool string, among []string) sizing.Host {
 	st := r.lock()
 	defer st.Unlock()
 	return largestHost(st.Engine, pool, among)
 }
 
-func largestHost(e *engine.Engine, pool string, among []string) (best ModelHost) {
+func largestHost(e *engine.Engine, pool string, among []string) (best sizing.Host) {
 	hosts, most := 0, int64(0)
 	for _, h := range e.Cluster().Hosts {
 		if h.Pool != pool || len(h.GPUs) == 0 || among != nil && !slices.Contains(among, h.Info.Name) {
@@ -166,7 +159,7 @@ func largestHost(e *engine.Engine, pool string, among []string) (best ModelHost)
 			mib += e.Cluster().Geometry(n).Model.MemoryMiB
 		}
 		if mib > most {
-			best, most = ModelHost{MemMiB: h.Info.MemMiB}, mib
+			best, most = sizing.Host{MemMiB: h.Info.MemMiB}, mib
 			for _, n := range h.GPUs {
 				best.GPUs = append(best.GPUs, hostGPU(e, n))
 			}
