@@ -10,7 +10,7 @@ import (
 )
 
 // enginePackages are the directories of core/engine that share its state.
-var enginePackages = []string{"state", "place", "lease", "preempt", "explain", "idle", "cycle", "book", "control"}
+var enginePackages = []string{"state", "filter", "lease", "preempt", "explain", "idle", "cycle", "book", "control"}
 
 const statePackage = "core/engine/state"
 

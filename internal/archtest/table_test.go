@@ -22,7 +22,7 @@ type row struct {
 
 // belowEngine are the packages that all of the engine's may import.
 const belowEngine = "core/gpu core/work core/placement core/recall core/queue core/forecast core/elastic " +
-	"core/engine/booking core/engine/inventory core/engine/quota core/engine/registry core/engine/timer"
+	"core/engine/calendar core/engine/inventory core/engine/quota core/engine/registry core/engine/timer"
 
 // table has a row for each layer, and for each package with stricter rules. Tests, and packages made for them, may
 // import any package of the module.
@@ -37,14 +37,14 @@ var table = []row{
 	{"core/elastic", "core/gpu core/work core/placement core/queue core/forecast", "weighs what waits against what runs"},
 	{"core/engine", "core", "the only package that composes the core"},
 	{"core/engine/state", belowEngine, "the stores lie below every policy"},
-	{"core/engine/place", belowEngine + " core/engine/state", "it only reads the stores"},
+	{"core/engine/filter", belowEngine + " core/engine/state", "it only reads the stores"},
 	{"core/engine/lease", belowEngine + " core/engine/state", "it acts for the policies, and knows none"},
-	{"core/engine/preempt", belowEngine + " core/engine/state core/engine/place core/engine/lease", "the cycle calls it"},
-	{"core/engine/explain", belowEngine + " core/engine/state core/engine/place", "it must not reach a component that emits facts"},
-	{"core/engine/idle", belowEngine + " core/engine/state core/engine/place core/engine/lease", "it acts on one running task at a time"},
-	{"core/engine/cycle", belowEngine + " core/engine/state core/engine/place core/engine/lease", "it preempts through an interface, which a baseline can replace"},
-	{"core/engine/book", belowEngine + " core/engine/state core/engine/place core/engine/lease", "it acts before the cycle"},
-	{"core/engine/control", belowEngine + " core/engine/state core/engine/place core/engine/lease core/engine/book core/engine/explain", "it handles requests, and leaves scheduling to the cycle"},
+	{"core/engine/preempt", belowEngine + " core/engine/state core/engine/filter core/engine/lease", "the cycle calls it"},
+	{"core/engine/explain", belowEngine + " core/engine/state core/engine/filter", "it must not reach a component that emits facts"},
+	{"core/engine/idle", belowEngine + " core/engine/state core/engine/filter core/engine/lease", "it acts on one running task at a time"},
+	{"core/engine/cycle", belowEngine + " core/engine/state core/engine/filter core/engine/lease", "it preempts through an interface, which a baseline can replace"},
+	{"core/engine/book", belowEngine + " core/engine/state core/engine/filter core/engine/lease", "it acts before the cycle"},
+	{"core/engine/control", belowEngine + " core/engine/state core/engine/filter core/engine/lease core/engine/book core/engine/explain", "it handles requests, and leaves scheduling to the cycle"},
 
 	{"client", "client core/gpu core/work", "other programs import it, and it speaks only the HTTP API"},
 

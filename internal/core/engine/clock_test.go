@@ -20,7 +20,7 @@ var timesThatStay = strings.Fields(`
 	FaultRecord.At VerdictRecord.At ModeChange.At TaskStore.PurgedUntil Floor.UsedAt Floor.Until Floor.MovesEnd`)
 
 // unexaminedTypes hold scratch values, or mix appointments with durations and have tests of their own.
-var unexaminedTypes = strings.Fields(`timer.Heap state.Clock state.Output booking.Calendar queue.Walk control.PostponedPurge`)
+var unexaminedTypes = strings.Fields(`timer.Heap state.Clock state.Output calendar.Calendar queue.Walk control.PostponedPurge`)
 
 // timesOf collects every work.Time that can be reached, by the name of its field. It leaves out those of ended tasks.
 func timesOf(e *Engine) map[string][]work.Time {

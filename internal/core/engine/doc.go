@@ -11,7 +11,7 @@
 // done in these packages, each of which imports only some of those before it (ADR 22):
 //
 //   - state: tasks, leases and pools, which only facts change.
-//   - place: which GPUs a task may have now.
+//   - filter: which GPUs a task may have now.
 //   - lease: starting and stopping what a task holds, and the sites' reports of that and of the hardware.
 //   - preempt: who must make room for a task, and how.
 //   - explain: why a task waits, until when, and what would start it.

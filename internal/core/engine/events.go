@@ -3,9 +3,9 @@ package engine
 import (
 	"github.com/gpupool/gpupool/internal/core/engine/book"
 	"github.com/gpupool/gpupool/internal/core/engine/control"
+	"github.com/gpupool/gpupool/internal/core/engine/filter"
 	"github.com/gpupool/gpupool/internal/core/engine/idle"
 	"github.com/gpupool/gpupool/internal/core/engine/lease"
-	"github.com/gpupool/gpupool/internal/core/engine/place"
 	"github.com/gpupool/gpupool/internal/core/engine/state"
 	"github.com/gpupool/gpupool/internal/core/gpu"
 	"github.com/gpupool/gpupool/internal/core/work"
@@ -25,7 +25,7 @@ type Event interface{ apply(*Engine) }
 //
 //nolint:revive // Each has its comment where it is declared.
 type (
-	ResizeWorker         place.ResizeWorker
+	ResizeWorker         filter.ResizeWorker
 	Inventory            lease.Inventory
 	CreateSlicesDone     lease.CreateSlicesDone
 	CreateSlicesFailed   lease.CreateSlicesFailed

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/engine/explain"
-	"github.com/gpupool/gpupool/internal/core/engine/place"
+	"github.com/gpupool/gpupool/internal/core/engine/filter"
 	"github.com/gpupool/gpupool/internal/core/engine/state"
 	"github.com/gpupool/gpupool/internal/core/engine/timer"
 	"github.com/gpupool/gpupool/internal/core/gpu"
@@ -155,7 +155,7 @@ func (m *harness) waitHasAnEnd(t *Task) bool {
 			return m.now
 		}
 		return m.e.backfill.ExpectedEnd(l)
-	}, place.ByLimit, place.ByFloor)
+	}, filter.ByLimit, filter.ByFloor)
 	return at < state.Never && m.e.placer.WhyBlocked(t).Code != work.WaitGuarantee
 }
 
@@ -168,37 +168,37 @@ func (m *harness) cancelAll(matches func(*Task) bool) {
 // remove takes away what a task was told that it waits for.
 func (m *harness) remove(t *Task, why explain.Cause) {
 	switch why.Obstacle {
-	case place.ByNothing:
+	case filter.ByNothing:
 		m.e.pools.RequestPassInAllPools()
 		m.step(Tick{})
-	case place.ByGate:
+	case filter.ByGate:
 		m.step(Hold{Task: t.ID})
-	case place.ByLimit:
+	case filter.ByLimit:
 		for _, tenant := range m.e.Tenants() {
 			if (tenant.Name == t.Tenant()) == (why.Code == work.WaitLimit) {
 				m.step(SetTenant{work.Tenant{Name: tenant.Name}})
 			}
 		}
-	case place.ByBooking:
+	case filter.ByBooking:
 		for _, b := range m.e.Bookings() {
 			if strings.Contains(why.Msg, b.From.Text()+" to "+b.To.Text()) {
 				m.step(Unbook{ID: b.ID})
 			}
 		}
-	case place.ByParkedTask:
+	case filter.ByParkedTask:
 		m.cancelAll((*Task).IsParked)
-	case place.ByReservation: // The next task would inherit the reservation.
+	case filter.ByReservation: // The next task would inherit the reservation.
 		m.cancelAll(func(o *Task) bool { return o.ID != t.ID && o.InQueue })
-	case place.ByFloor:
+	case filter.ByFloor:
 		m.step(SetFloor{Pool: "p"})
-	case place.ByMinRuntime:
+	case filter.ByMinRuntime:
 		m.pass(t.QueuedAt.Add(testMinRuntime + time.Second))
 		m.step(Tick{})
-	case place.ByHardware:
+	case filter.ByHardware:
 		for _, g := range m.e.GPUs() {
 			m.step(SetGPUVerdict{GPU: g.Number, By: "an admin"})
 		}
-	case place.ByRunningTasks:
+	case filter.ByRunningTasks:
 		m.cancelAll(func(o *Task) bool { return o.ID != t.ID })
 		m.pass(m.now.Add(testGrace))
 	}
@@ -303,7 +303,7 @@ func TestAdviceWorks(t *testing.T) {
 	}
 	exemptions.UsePercent(t, "advice-fails-on-unseen-seeds", unseenFailures, draws)
 	t.Log(met)
-	delete(met, "cause: "+string(place.ByNothing)) // It is rare, and the scheduler would do better without it.
+	delete(met, "cause: "+string(filter.ByNothing)) // It is rare, and the scheduler would do better without it.
 	const remedies, causes = 11, 9
 	if len(met) != remedies+causes {
 		t.Errorf("want %d kinds of remedy and %d of cause, and met %q", remedies, causes, slices.Sorted(maps.Keys(met)))

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/engine/explain"
-	"github.com/gpupool/gpupool/internal/core/engine/place"
+	"github.com/gpupool/gpupool/internal/core/engine/filter"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 )
@@ -201,7 +201,7 @@ func TestWrongPredictionBackfillsOnlyOnce(t *testing.T) {
 	l.expect(work.StateRunning, long)
 	l.pass(l.now.Add(2 * time.Hour))
 	l.expect(work.StateRunning, wide)
-	if _, last := l.e.backfill.Terms(long, place.Window{First: wide, Predicted: l.now.Add(time.Hour)}); last != 0 {
+	if _, last := l.e.backfill.Terms(long, filter.Window{First: wide, Predicted: l.now.Add(time.Hour)}); last != 0 {
 		t.Errorf("after it has overstayed one reservation, it may backfill the next for %s", last.Sub(l.now))
 	}
 }

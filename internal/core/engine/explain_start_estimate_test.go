@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/gpupool/gpupool/internal/core/engine/booking"
+	"github.com/gpupool/gpupool/internal/core/engine/calendar"
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
@@ -21,7 +21,7 @@ func checkShortcuts(e *Engine, t *Task) error {
 	if q := pl.Query(t); pl.Find(t, q) == nil && pl.FindAllowed(t, q) != nil {
 		return fmt.Errorf("find overlooks a place for task %d", t.ID)
 	}
-	closed := slices.DeleteFunc(slices.Clone(pl.Bookings.All()), func(b *booking.Entry) bool { return pl.MayUseBooked(t, b) })
+	closed := slices.DeleteFunc(slices.Clone(pl.Bookings.All()), func(b *calendar.Entry) bool { return pl.MayUseBooked(t, b) })
 	if got := slices.Collect(pl.ClosedBookings(t)); !slices.Equal(got, closed) {
 		return fmt.Errorf("%d bookings are closed to task %d, want %d", len(got), t.ID, len(closed))
 	}

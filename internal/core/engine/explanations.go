@@ -6,7 +6,7 @@ import (
 	"strings"
 
 	"github.com/gpupool/gpupool/internal/core/engine/explain"
-	"github.com/gpupool/gpupool/internal/core/engine/place"
+	"github.com/gpupool/gpupool/internal/core/engine/filter"
 	"github.com/gpupool/gpupool/internal/core/engine/quota"
 	"github.com/gpupool/gpupool/internal/core/engine/state"
 	"github.com/gpupool/gpupool/internal/core/work"
@@ -36,7 +36,7 @@ func (e *Engine) NextGPU(poolName, tenant string) (next NextGPU) {
 
 // availableTo counts the GPUs that a plain job may use, and that are empty or would be left by the models.
 func (e *Engine) availableTo(plain *Task) (n int) {
-	states, excluded := e.GPUStates(), e.placer.ExcludedGPUs(plain, place.ByLimit)
+	states, excluded := e.GPUStates(), e.placer.ExcludedGPUs(plain, filter.ByLimit)
 	defer e.env.LiftOpenReservations(plain)()
 	for _, g := range e.env.SuitableGPUs(plain.Pool, plain.Request()) {
 		state, _ := states.Of(g.Number)

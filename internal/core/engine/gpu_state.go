@@ -3,7 +3,7 @@ package engine
 import (
 	"slices"
 
-	"github.com/gpupool/gpupool/internal/core/engine/place"
+	"github.com/gpupool/gpupool/internal/core/engine/filter"
 	"github.com/gpupool/gpupool/internal/core/engine/state"
 	"github.com/gpupool/gpupool/internal/core/gpu"
 	"github.com/gpupool/gpupool/internal/core/work"
@@ -112,9 +112,9 @@ func (e *Engine) claimsOfLenders() map[int]*KeptFor {
 			for _, g := range x.GPUs {
 				switch {
 				case e.env.HostAt(e.env.GPUAt(g).Host).Pool != p.Name:
-				case x.By == place.ByBooking:
+				case x.By == filter.ByBooking:
 					claims[g] = e.claimOfNextBooking(plain, g)
-				case x.By == place.ByParkedTask:
+				case x.By == filter.ByParkedTask:
 					lender := e.placer.Claimant(g, plain)
 					claims[g] = &KeptFor{Task: lender, Until: e.placer.ClaimEnd(lender), Lendable: true}
 				}

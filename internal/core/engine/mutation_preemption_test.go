@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/gpupool/gpupool/internal/core/engine/place"
+	"github.com/gpupool/gpupool/internal/core/engine/filter"
 	"github.com/gpupool/gpupool/internal/core/engine/state"
 	"github.com/gpupool/gpupool/internal/core/recall"
 	"github.com/gpupool/gpupool/internal/core/work"
@@ -57,7 +57,7 @@ func checkSkippedSearches(e *Engine) error {
 		}
 		if x := e.preemption.NewPreemptor(t); x != nil && x.SearchWouldFail() {
 			if room, _ := x.ChooseVictims(); slices.ContainsFunc(room.Victims, func(r recall.Victim) bool { return r.Action != state.AlreadyLeaving }) {
-				return fmt.Errorf("task %d asks nobody, though %v may be asked", t.ID, place.TasksOf(room.Victims))
+				return fmt.Errorf("task %d asks nobody, though %v may be asked", t.ID, filter.TasksOf(room.Victims))
 			}
 		}
 	}

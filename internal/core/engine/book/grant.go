@@ -8,9 +8,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/gpupool/gpupool/internal/core/engine/booking"
+	"github.com/gpupool/gpupool/internal/core/engine/calendar"
+	"github.com/gpupool/gpupool/internal/core/engine/filter"
 	"github.com/gpupool/gpupool/internal/core/engine/lease"
-	"github.com/gpupool/gpupool/internal/core/engine/place"
 	"github.com/gpupool/gpupool/internal/core/engine/quota"
 	"github.com/gpupool/gpupool/internal/core/engine/state"
 	"github.com/gpupool/gpupool/internal/core/placement"
@@ -23,16 +23,16 @@ import (
 type Policy struct {
 	*state.Step
 	quota      *quota.Ledger
-	bookings   *booking.Calendar
+	bookings   *calendar.Calendar
 	predictor  *state.Predictor
 	pools      *state.PoolStore
-	guarantees *place.Guarantees
-	placer     *place.Placer
+	guarantees *filter.Guarantees
+	placer     *filter.Placer
 	lifecycle  *lease.Lifecycle
 }
 
 // NewPolicy takes the stores and components that it uses.
-func NewPolicy(st *state.Step, s *state.Stores, g *place.Guarantees, pl *place.Placer, lc *lease.Lifecycle) *Policy {
+func NewPolicy(st *state.Step, s *state.Stores, g *filter.Guarantees, pl *filter.Placer, lc *lease.Lifecycle) *Policy {
 	return &Policy{
 		Step:       st,
 		quota:      s.Quota,
@@ -168,7 +168,7 @@ func (bp *Policy) whyTooFew(b *work.Booking, n int, wanted string, available int
 // checkKindLimit rejects n GPUs of one model for a booking, if at some time they and its tenant's others exceed a limit on
 // that model.
 func (bp *Policy) checkKindLimit(b *work.Booking, model string, n int) error {
-	var others []*booking.Entry
+	var others []*calendar.Entry
 	starts := []work.Time{b.From}
 	for _, o := range bp.bookings.All() {
 		if o.Tenant == b.Tenant && o.ID != b.ID && !o.All && o.From < b.To && b.From < o.To { // A limit spans all pools.
@@ -213,7 +213,7 @@ func (bp *Policy) describeEarliestStart(ev Book) string {
 		maxTries     = 256             // Each walks all GPUs.
 		timeToRetype = 5 * time.Minute // The day that a reservation keeps moves on while the user reads.
 	)
-	ends := []work.Time{bp.Now.Add(place.DistantBooking + timeToRetype)}
+	ends := []work.Time{bp.Now.Add(filter.DistantBooking + timeToRetype)}
 	for _, b := range bp.bookings.All() {
 		ends = append(ends, b.To)
 	}
@@ -226,7 +226,7 @@ func (bp *Policy) describeEarliestStart(ev Book) string {
 	var starts []work.Time
 	for _, at := range ends {
 		if ev.From < at && at < state.Never {
-			starts = append(starts, place.TruncateToMinute(at.Add(time.Minute-1)))
+			starts = append(starts, filter.TruncateToMinute(at.Add(time.Minute-1)))
 		}
 	}
 	slices.Sort(starts)
@@ -354,7 +354,9 @@ func (bp *Policy) chooseAmong(b *work.Booking, n int, allowed func(gpu int) bool
 
 // availableAt is when a GPU is expected to be free, and whether it can be booked.
 func (bp *Policy) availableAt(b *work.Booking, g *placement.GPU) (at work.Time, bookable bool) {
-	conflicts := func(o *booking.Entry) bool { return o.ID != b.ID && o.Overlaps(b) && slices.Contains(o.GPUs, g.Number) }
+	conflicts := func(o *calendar.Entry) bool {
+		return o.ID != b.ID && o.Overlaps(b) && slices.Contains(o.GPUs, g.Number)
+	}
 	if g.Health.OutOfService() || slices.ContainsFunc(bp.bookings.All(), conflicts) {
 		return 0, false
 	}

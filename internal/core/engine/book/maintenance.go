@@ -3,7 +3,7 @@ package book
 import (
 	"slices"
 
-	"github.com/gpupool/gpupool/internal/core/engine/booking"
+	"github.com/gpupool/gpupool/internal/core/engine/calendar"
 	"github.com/gpupool/gpupool/internal/core/engine/state"
 	"github.com/gpupool/gpupool/internal/core/work"
 )
@@ -37,7 +37,9 @@ func (bp *Policy) BookAll(ev Book) error {
 // allGPUsFor lists the GPUs of a booking's pool. Another booking can have some of them only after two pools were merged.
 func (bp *Policy) allGPUsFor(b *work.Booking) (gpus []int) {
 	for _, g := range bp.Cluster.GPUs {
-		hasIt := func(o *booking.Entry) bool { return o.ID != b.ID && o.Overlaps(b) && slices.Contains(o.GPUs, g.Number) }
+		hasIt := func(o *calendar.Entry) bool {
+			return o.ID != b.ID && o.Overlaps(b) && slices.Contains(o.GPUs, g.Number)
+		}
 		if !g.Removed() && bp.HostAt(g.Host).Pool == b.Pool && !slices.ContainsFunc(bp.bookings.All(), hasIt) {
 			gpus = append(gpus, g.Number)
 		}
@@ -61,7 +63,7 @@ func (bp *Policy) CoverNewGPUs() {
 }
 
 // maintenanceDuring returns a booking of all GPUs that overlaps b, or nil.
-func (bp *Policy) maintenanceDuring(b *work.Booking) *booking.Entry {
+func (bp *Policy) maintenanceDuring(b *work.Booking) *calendar.Entry {
 	for _, o := range bp.bookings.All() {
 		if o.All && o.Overlaps(b) {
 			return o

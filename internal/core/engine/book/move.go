@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"slices"
 
-	"github.com/gpupool/gpupool/internal/core/engine/booking"
+	"github.com/gpupool/gpupool/internal/core/engine/calendar"
 	"github.com/gpupool/gpupool/internal/core/engine/state"
 	"github.com/gpupool/gpupool/internal/core/work"
 )
@@ -56,7 +56,7 @@ func (bp *Policy) noteKind(moved *work.Booking, before []int) {
 
 // unusableGPUs lists those of gpus that are gone or out of service. A cordon lets tasks run on, so a GPU that a booking's
 // tenant is using still serves it.
-func (bp *Policy) unusableGPUs(b *booking.Entry, gpus []int) (out []int) {
+func (bp *Policy) unusableGPUs(b *calendar.Entry, gpus []int) (out []int) {
 	for _, n := range gpus {
 		isGone := n >= len(bp.Cluster.GPUs) || bp.GPUAt(n).Removed() || bp.HostAt(bp.GPUAt(n).Host).Pool != b.Pool
 		if isGone || !bp.InService(bp.GPUAt(n)) && !bp.isInUse(b, n) {
@@ -66,12 +66,12 @@ func (bp *Policy) unusableGPUs(b *booking.Entry, gpus []int) (out []int) {
 	return out
 }
 
-func (bp *Policy) isInUse(b *booking.Entry, gpu int) bool {
+func (bp *Policy) isInUse(b *calendar.Entry, gpu int) bool {
 	return bp.Now >= b.From && slices.ContainsFunc(bp.LeasesOnGPU(gpu), func(l *state.Lease) bool { return l.Tenant() == b.Tenant && !l.Closing })
 }
 
 // replacementFor returns the GPUs that a booking should have. They are its present ones if it can get no better.
-func (bp *Policy) replacementFor(b *booking.Entry, unusable []int) []int {
+func (bp *Policy) replacementFor(b *calendar.Entry, unusable []int) []int {
 	rest := b.Booking
 	rest.From = max(b.From, bp.Now)
 	rest.GPUs = slices.DeleteFunc(slices.Clone(b.GPUs), func(g int) bool { return slices.Contains(unusable, g) })
@@ -80,7 +80,7 @@ func (bp *Policy) replacementFor(b *booking.Entry, unusable []int) []int {
 	// A task's GPUs must be on one host. So a booking that is not in use would rather move as a whole than spread, and it
 	// spreads only in its notice period, when a GPU has little time left to return.
 	hosts := max(bp.countHosts(bp.bookings.GPUs(b)), 1)
-	maySpread := b.From.Add(-booking.Notice) <= bp.Now && bp.Now < b.From
+	maySpread := b.From.Add(-calendar.Notice) <= bp.Now && bp.Now < b.From
 	gpus := bp.completed(&rest, len(b.GPUs), spareReserved)
 	isInUse := slices.ContainsFunc(rest.GPUs, func(g int) bool { return bp.isInUse(b, g) })
 	if !isInUse && (len(gpus) < len(b.GPUs) || bp.countHosts(gpus) > hosts) {

@@ -4,8 +4,8 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/gpupool/gpupool/internal/core/engine/booking"
-	"github.com/gpupool/gpupool/internal/core/engine/place"
+	"github.com/gpupool/gpupool/internal/core/engine/calendar"
+	"github.com/gpupool/gpupool/internal/core/engine/filter"
 	"github.com/gpupool/gpupool/internal/core/engine/state"
 	"github.com/gpupool/gpupool/internal/core/work"
 )
@@ -27,7 +27,7 @@ func (bp *Policy) EnforceLimits() (changed bool) {
 }
 
 // enforceLimit stops no task: a booking that has begun gives up an open GPU that another tenant uses.
-func (bp *Policy) enforceLimit(b *booking.Entry) (changed bool) {
+func (bp *Policy) enforceLimit(b *calendar.Entry) (changed bool) {
 	if b.All || !bp.beginsWithinADay(&b.Booking) || len(bp.bookings.GPUs(b)) < len(b.GPUs) {
 		return false
 	}
@@ -49,7 +49,7 @@ func (bp *Policy) enforceLimit(b *booking.Entry) (changed bool) {
 }
 
 func (bp *Policy) beginsWithinADay(b *work.Booking) bool {
-	return b.From.Sub(bp.Now) <= place.DistantBooking
+	return b.From.Sub(bp.Now) <= filter.DistantBooking
 }
 
 // fitToLimit returns a booking with the GPUs that it should have, and those of them that should be open.
@@ -161,7 +161,7 @@ func (bp *Policy) mayExchange(b *work.Booking, from, to int) bool {
 	if _, bookable := bp.availableAt(b, g); !bookable {
 		return false
 	}
-	staysBooked := slices.ContainsFunc(bp.bookings.All(), func(o *booking.Entry) bool { return o.ID != b.ID && slices.Contains(o.GPUs, from) })
+	staysBooked := slices.ContainsFunc(bp.bookings.All(), func(o *calendar.Entry) bool { return o.ID != b.ID && slices.Contains(o.GPUs, from) })
 	if !staysBooked && bp.GPUAt(from).IsUnallocated() && !bp.placer.Leases.IsClaimed(from) {
 		return true // Any task that waits for the one GPU can have the other at once.
 	}

@@ -4,8 +4,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/gpupool/gpupool/internal/core/engine/booking"
-	"github.com/gpupool/gpupool/internal/core/engine/place"
+	"github.com/gpupool/gpupool/internal/core/engine/calendar"
+	"github.com/gpupool/gpupool/internal/core/engine/filter"
 	"github.com/gpupool/gpupool/internal/core/engine/state"
 	"github.com/gpupool/gpupool/internal/core/placement"
 	"github.com/gpupool/gpupool/internal/core/work"
@@ -24,7 +24,7 @@ func (bp *Policy) Unbook(ev Unbook) error {
 }
 
 // End ends a booking, and frees its GPUs.
-func (bp *Policy) End(b *booking.Entry, reason string) {
+func (bp *Policy) End(b *calendar.Entry, reason string) {
 	bp.release(b, state.BookingEnded{ID: b.ID, Tenant: b.Tenant, Reason: reason})
 }
 
@@ -39,7 +39,7 @@ func (bp *Policy) RestoreMissed() {
 
 // release emits f, a fact (journal record) that ends or shrinks a booking. External programs that lease the booked GPUs
 // may have been asked to give them back, and release withdraws the requests that are no longer needed.
-func (bp *Policy) release(b *booking.Entry, f state.Fact) {
+func (bp *Policy) release(b *calendar.Entry, f state.Fact) {
 	conflicting := bp.lifecycle.ConflictingLeases(b)
 	bp.Emit(f)
 	for _, l := range conflicting {
@@ -49,7 +49,7 @@ func (bp *Policy) release(b *booking.Entry, f state.Fact) {
 
 // Review takes the next step that is due for a booking: it warns or evicts other tenants' tasks, releases unused GPUs,
 // or ends the booking. It then schedules the next review.
-func (bp *Policy) Review(b *booking.Entry) {
+func (bp *Policy) Review(b *calendar.Entry) {
 	if bp.enforceLimit(b) && bp.bookings.Get(b.ID) == nil {
 		return
 	}
@@ -103,7 +103,7 @@ func (bp *Policy) Review(b *booking.Entry) {
 
 // unusedThroughout returns those of a booking's unused GPUs that its tenant has not had within the timeout, and when that
 // is true of the next. Server downtime is not held against the tenant.
-func (bp *Policy) unusedThroughout(b *booking.Entry, unused []int, timeout time.Duration) (expired []int, next work.Time) {
+func (bp *Policy) unusedThroughout(b *calendar.Entry, unused []int, timeout time.Duration) (expired []int, next work.Time) {
 	next = state.Never
 	for _, n := range unused {
 		if at := max(b.UnusedSince, b.ReleasedAt[n], bp.RecoveryGraceEnd).Add(timeout); at <= bp.Now {
@@ -115,15 +115,15 @@ func (bp *Policy) unusedThroughout(b *booking.Entry, unused []int, timeout time.
 	return expired, next
 }
 
-func (bp *Policy) warnConflictingTasks(b *booking.Entry) {
+func (bp *Policy) warnConflictingTasks(b *calendar.Entry) {
 	for _, l := range bp.lifecycle.ConflictingLeases(b) {
-		bp.Emit(state.Warned{Task: l.Task, At: b.From, Reason: work.Preempted.Reasonf("%s booked by %s from that time", place.GPUsAre(b.GPUs), b.Tenant), ForBooking: true /* ForBooking */})
+		bp.Emit(state.Warned{Task: l.Task, At: b.From, Reason: work.Preempted.Reasonf("%s booked by %s from that time", filter.GPUsAre(b.GPUs), b.Tenant), ForBooking: true /* ForBooking */})
 	}
 }
 
 // evictConflictingTasks evicts other tenants' tasks from the booked GPUs. It skips tasks that are being suspended,
 // since they release their GPUs anyway, and tasks that are resuming, since they would lose their work.
-func (bp *Policy) evictConflictingTasks(b *booking.Entry) {
+func (bp *Policy) evictConflictingTasks(b *calendar.Entry) {
 	for _, l := range bp.lifecycle.ConflictingLeases(b) {
 		if l.OwningTask.IsParked() || l.Phase() == state.PhaseSuspending {
 			continue
@@ -134,6 +134,6 @@ func (bp *Policy) evictConflictingTasks(b *booking.Entry) {
 		if l.OwningTask.IdleAction() == work.IdlePark && l.OwningTask.FailedMoves == 0 && bp.Parkable(l.OwningTask) {
 			action = work.MovePark
 		}
-		bp.lifecycle.Evict(l, action, work.Preempted.Reasonf("%s booked by %s until %s", place.GPUsAre(b.GPUs), b.Tenant, b.To.Text()))
+		bp.lifecycle.Evict(l, action, work.Preempted.Reasonf("%s booked by %s until %s", filter.GPUsAre(b.GPUs), b.Tenant, b.To.Text()))
 	}
 }

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/engine/book"
-	"github.com/gpupool/gpupool/internal/core/engine/booking"
+	"github.com/gpupool/gpupool/internal/core/engine/calendar"
 	"github.com/gpupool/gpupool/internal/core/engine/lease"
 	"github.com/gpupool/gpupool/internal/core/engine/quota"
 	"github.com/gpupool/gpupool/internal/core/engine/registry"
@@ -22,7 +22,7 @@ import (
 type Admin struct {
 	*state.Step
 	Quota         *quota.Ledger
-	bookings      *booking.Calendar
+	bookings      *calendar.Calendar
 	registry      *registry.Registry
 	pools         *state.PoolStore
 	leases        *state.LeaseStore

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/gpupool/gpupool/internal/core/engine/place"
+	"github.com/gpupool/gpupool/internal/core/engine/filter"
 	"github.com/gpupool/gpupool/internal/core/engine/quota"
 	"github.com/gpupool/gpupool/internal/core/engine/state"
 	"github.com/gpupool/gpupool/internal/core/forecast"
@@ -22,11 +22,11 @@ type Admission struct {
 	predictor *state.Predictor
 	pools     *state.PoolStore
 	TaskStore *state.TaskStore
-	placer    *place.Placer
+	placer    *filter.Placer
 }
 
 // NewAdmission takes the stores and components that it uses.
-func NewAdmission(st *state.Step, s *state.Stores, pl *place.Placer) *Admission {
+func NewAdmission(st *state.Step, s *state.Stores, pl *filter.Placer) *Admission {
 	return &Admission{
 		Step:      st,
 		quota:     s.Quota,

@@ -7,9 +7,9 @@ import (
 	"sort"
 	"time"
 
-	"github.com/gpupool/gpupool/internal/core/engine/booking"
+	"github.com/gpupool/gpupool/internal/core/engine/calendar"
+	"github.com/gpupool/gpupool/internal/core/engine/filter"
 	"github.com/gpupool/gpupool/internal/core/engine/lease"
-	"github.com/gpupool/gpupool/internal/core/engine/place"
 	"github.com/gpupool/gpupool/internal/core/engine/state"
 	"github.com/gpupool/gpupool/internal/core/work"
 )
@@ -21,19 +21,19 @@ import (
 // GPUs for a client. A booking is a tenant's advance reservation.
 type Tasks struct {
 	*state.Step
-	bookings  *booking.Calendar
+	bookings  *calendar.Calendar
 	pools     *state.PoolStore
 	taskStore *state.TaskStore
-	placer    *place.Placer
+	placer    *filter.Placer
 	predictor *state.Predictor
-	backfill  *place.Backfill
+	backfill  *filter.Backfill
 	lifecycle *lease.Lifecycle
 
 	Postponed PostponedPurge // not stored
 }
 
 // NewTasks takes the stores and components that it uses.
-func NewTasks(st *state.Step, s *state.Stores, pl *place.Placer, bf *place.Backfill, lc *lease.Lifecycle) *Tasks {
+func NewTasks(st *state.Step, s *state.Stores, pl *filter.Placer, bf *filter.Backfill, lc *lease.Lifecycle) *Tasks {
 	return &Tasks{
 		Step:      st,
 		bookings:  s.Bookings,

@@ -4,9 +4,9 @@ import (
 	"slices"
 	"time"
 
-	"github.com/gpupool/gpupool/internal/core/engine/booking"
+	"github.com/gpupool/gpupool/internal/core/engine/calendar"
 	"github.com/gpupool/gpupool/internal/core/engine/explain"
-	"github.com/gpupool/gpupool/internal/core/engine/place"
+	"github.com/gpupool/gpupool/internal/core/engine/filter"
 	"github.com/gpupool/gpupool/internal/core/engine/state"
 	"github.com/gpupool/gpupool/internal/core/engine/timer"
 	"github.com/gpupool/gpupool/internal/core/queue"
@@ -24,10 +24,10 @@ import (
 // Its timer is set as if the stopwatch never stopped, and CheckTTL looks at the actual reading when the timer fires.
 type TTLPolicy struct {
 	*state.Step
-	bookings    *booking.Calendar
+	bookings    *calendar.Calendar
 	pools       *state.PoolStore
 	leases      *state.LeaseStore
-	placer      *place.Placer
+	placer      *filter.Placer
 	explainer   *explain.Explainer
 	Stopwatches map[stopwatchKey]*state.Stopwatch // of the sub-queues that have tasks with a TTL
 	Stale       bool                              // something changed since the last update
@@ -35,7 +35,7 @@ type TTLPolicy struct {
 }
 
 // NewTTLPolicy takes the stores and components that it uses.
-func NewTTLPolicy(st *state.Step, s *state.Stores, pl *place.Placer, ex *explain.Explainer) *TTLPolicy {
+func NewTTLPolicy(st *state.Step, s *state.Stores, pl *filter.Placer, ex *explain.Explainer) *TTLPolicy {
 	return &TTLPolicy{
 		Step:        st,
 		bookings:    s.Bookings,
@@ -274,7 +274,7 @@ func (tt *TTLPolicy) othersUse(p *state.Pool, tenant string) bool {
 	_, holding := p.Shares.CountOtherTenants(tenant)
 	return holding > 0 || p.Parked > 0 ||
 		slices.ContainsFunc(p.Reservations, func(r *state.Reservation) bool { return tt.Tasks[r.Task].Tenant() != tenant }) ||
-		slices.ContainsFunc(tt.bookings.All(), func(b *booking.Entry) bool { return b.Pool == p.Name && b.Tenant != tenant })
+		slices.ContainsFunc(tt.bookings.All(), func(b *calendar.Entry) bool { return b.Pool == p.Name && b.Tenant != tenant })
 }
 
 func (tt *TTLPolicy) leasesByTenant() map[string][]*state.Lease {

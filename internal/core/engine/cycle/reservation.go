@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"slices"
 
-	"github.com/gpupool/gpupool/internal/core/engine/place"
+	"github.com/gpupool/gpupool/internal/core/engine/filter"
 	"github.com/gpupool/gpupool/internal/core/engine/state"
 	"github.com/gpupool/gpupool/internal/core/placement"
 	"github.com/gpupool/gpupool/internal/core/work"
@@ -25,14 +25,14 @@ type Reserver struct {
 	*state.Step
 	predictor *state.Predictor
 	pools     *state.PoolStore
-	placer    *place.Placer
-	backfill  *place.Backfill
+	placer    *filter.Placer
+	backfill  *filter.Backfill
 
 	Reserves func(*state.Task) bool // MayBeFirst, unless a benchmark baseline replaces it
 }
 
 // NewReserver takes the stores and components that it uses.
-func NewReserver(st *state.Step, s *state.Stores, pl *place.Placer, bf *place.Backfill) *Reserver {
+func NewReserver(st *state.Step, s *state.Stores, pl *filter.Placer, bf *filter.Backfill) *Reserver {
 	rs := &Reserver{Step: st, predictor: s.Predictor, pools: s.Pools, placer: pl, backfill: bf}
 	rs.Reserves = rs.MayBeFirst
 	return rs
@@ -184,7 +184,7 @@ func (rs *Reserver) ChooseParts(t *state.Task, ahead []*state.Reservation) []wor
 
 // earliestFit finds where t is expected to fit first without the end of an endless task, or returns nil.
 func (rs *Reserver) earliestFit(t *state.Task, q placement.Query) []work.Part {
-	parts, at, ok := rs.Cluster.EarliestFit(q, rs.Now, place.LeaseEnds{Leases: rs.backfill.Leases, Task: t, End: rs.backfill.ExpectedEnd})
+	parts, at, ok := rs.Cluster.EarliestFit(q, rs.Now, filter.LeaseEnds{Leases: rs.backfill.Leases, Task: t, End: rs.backfill.ExpectedEnd})
 	if !ok || at == state.Never {
 		return nil
 	}

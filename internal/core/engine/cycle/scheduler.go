@@ -3,8 +3,8 @@ package cycle
 import (
 	"slices"
 
+	"github.com/gpupool/gpupool/internal/core/engine/filter"
 	"github.com/gpupool/gpupool/internal/core/engine/lease"
-	"github.com/gpupool/gpupool/internal/core/engine/place"
 	"github.com/gpupool/gpupool/internal/core/engine/state"
 	"github.com/gpupool/gpupool/internal/core/work"
 )
@@ -22,10 +22,10 @@ import (
 type Scheduler struct {
 	*state.Step
 	pools      *state.PoolStore
-	placer     *place.Placer
+	placer     *filter.Placer
 	lifecycle  *lease.Lifecycle
 	Preemption preemptionPolicy
-	backfill   *place.Backfill
+	backfill   *filter.Backfill
 	reserver   *Reserver
 	foreignMiB func(gpu int) int64
 
@@ -33,7 +33,7 @@ type Scheduler struct {
 }
 
 // NewScheduler takes the stores and components that it uses.
-func NewScheduler(st *state.Step, s *state.Stores, pl *place.Placer, lc *lease.Lifecycle, pp preemptionPolicy, bf *place.Backfill, rs *Reserver, foreignMiB func(gpu int) int64) *Scheduler {
+func NewScheduler(st *state.Step, s *state.Stores, pl *filter.Placer, lc *lease.Lifecycle, pp preemptionPolicy, bf *filter.Backfill, rs *Reserver, foreignMiB func(gpu int) int64) *Scheduler {
 	sc := &Scheduler{
 		Step:       st,
 		pools:      s.Pools,

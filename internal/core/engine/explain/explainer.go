@@ -4,9 +4,9 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/gpupool/gpupool/internal/core/engine/booking"
+	"github.com/gpupool/gpupool/internal/core/engine/calendar"
+	"github.com/gpupool/gpupool/internal/core/engine/filter"
 	"github.com/gpupool/gpupool/internal/core/engine/inventory"
-	"github.com/gpupool/gpupool/internal/core/engine/place"
 	"github.com/gpupool/gpupool/internal/core/engine/quota"
 	"github.com/gpupool/gpupool/internal/core/engine/state"
 	"github.com/gpupool/gpupool/internal/core/queue"
@@ -23,12 +23,12 @@ type Explainer struct {
 	*state.Env
 	inventory *inventory.Inventory
 	quota     *quota.Ledger
-	bookings  *booking.Calendar
+	bookings  *calendar.Calendar
 	pools     *state.PoolStore
 	leases    *state.LeaseStore
 	taskStore *state.TaskStore
-	placer    *place.Placer
-	backfill  *place.Backfill
+	placer    *filter.Placer
+	backfill  *filter.Backfill
 	estimator *Estimator
 
 	namesAllTasks bool // its reader may list every tenant's tasks
@@ -45,7 +45,7 @@ type PolicyRules struct {
 }
 
 // NewExplainer takes the stores and components that it uses.
-func NewExplainer(s *state.Stores, pl *place.Placer, bf *place.Backfill, es *Estimator, rules PolicyRules) *Explainer {
+func NewExplainer(s *state.Stores, pl *filter.Placer, bf *filter.Backfill, es *Estimator, rules PolicyRules) *Explainer {
 	return &Explainer{
 		Env:       s.Env,
 		inventory: s.Inventory,
@@ -115,7 +115,7 @@ func (ex *Explainer) Explain(id work.TaskID) (Explanation, error) {
 		why := ex.WhyWaiting(t)
 		x.Reason = why.Reason
 		x.Options = ex.Options(t)
-		if why.Obstacle == place.ByRunningTasks && why.Code != work.WaitCPUOrMemory {
+		if why.Obstacle == filter.ByRunningTasks && why.Code != work.WaitCPUOrMemory {
 			x.Reason.Msg += ex.suggestPreemption(t)
 		}
 		if t.InQueue {
@@ -152,7 +152,7 @@ func (ex *Explainer) Explain(id work.TaskID) (Explanation, error) {
 
 	x.Reason.Msg += ex.whyNotParked(t)
 	if at := t.IdleDeadline(); at > 0 {
-		x.Reason.Msg += "; its GPUs are idle, and the pool's idle limit reclaims them at " + place.TruncateToMinute(at).Text() + " if they stay idle"
+		x.Reason.Msg += "; its GPUs are idle, and the pool's idle limit reclaims them at " + filter.TruncateToMinute(at).Text() + " if they stay idle"
 	}
 	if t.CurrentLease != nil {
 		x.Reason.Msg += ex.unknownStateNote(t.CurrentLease)
@@ -236,9 +236,9 @@ func (ex *Explainer) describeStart(r *state.Reservation) string {
 	case at <= ex.Now:
 		return ", start expected at any moment"
 	case ex.estimator.awaitsLimit(r):
-		return ", start when tasks end whose time limits last until " + place.TruncateToMinute(at).Text()
+		return ", start when tasks end whose time limits last until " + filter.TruncateToMinute(at).Text()
 	default:
-		return ", start expected at about " + place.TruncateToMinute(at).Text()
+		return ", start expected at about " + filter.TruncateToMinute(at).Text()
 	}
 }
 
@@ -261,7 +261,7 @@ func (ex *Explainer) suggestPreemption(t *state.Task) string {
 	if migration, ok := recall.Find(ex.Cluster, recall.SearchParams{
 		Query: q, MaxVictimPriority: work.High, CandidateFor: asMigration,
 	}); ok && len(migration.Victims) > 0 {
-		return fmt.Sprintf("; it would fit if %s migrated", state.TaskList(place.TasksOf(migration.Victims), ex.visibleTo(t)))
+		return fmt.Sprintf("; it would fit if %s migrated", state.TaskList(filter.TasksOf(migration.Victims), ex.visibleTo(t)))
 	}
 
 	below := t.Spec.Priority + 1 // A larger number is a lower priority.
@@ -273,7 +273,7 @@ func (ex *Explainer) suggestPreemption(t *state.Task) string {
 	}); ok && len(preemption.Victims) > 0 {
 		lostGPUHours := float64(preemption.Cost) / 3.6e6 // Cost is in GPU-milliseconds.
 		return fmt.Sprintf("; it would fit if %s, of lower priority, were preempted, losing %.1f GPU hours of work",
-			state.TaskList(place.TasksOf(preemption.Victims), ex.visibleTo(t)), lostGPUHours)
+			state.TaskList(filter.TasksOf(preemption.Victims), ex.visibleTo(t)), lostGPUHours)
 	}
 	return ""
 }
@@ -303,7 +303,7 @@ func (ex *Explainer) DescribeBorrowing(t *state.Task) string {
 	if o := ex.Tasks[t.Backfill.For]; o != nil && o.IsQueued() && ex.BorrowsFrom(l, o) && ex.LatestReleaseTime(t) > t.Backfill.Until {
 		when := "when that task can start"
 		if t.Backfill.Until > ex.Now {
-			when += ", from " + place.TruncateToMinute(t.Backfill.Until).Text()
+			when += ", from " + filter.TruncateToMinute(t.Backfill.Until).Text()
 		}
 		return fmt.Sprintf("it is backfilled on GPUs that are reserved for %s: it is preempted %s", ex.nameFor(o, t), when)
 	}

@@ -1,7 +1,7 @@
 package explain
 
 import (
-	"github.com/gpupool/gpupool/internal/core/engine/place"
+	"github.com/gpupool/gpupool/internal/core/engine/filter"
 	"github.com/gpupool/gpupool/internal/core/engine/state"
 	"github.com/gpupool/gpupool/internal/core/work"
 )
@@ -33,7 +33,7 @@ func (es *Estimator) hostFreeAt(t *state.Task) (at work.Time, atLimit bool) {
 		if h.Pool != q.Pool || !h.Up || len(h.GPUs) == 0 || !es.Cluster.AllowsHost(&q.Request, h) {
 			continue
 		}
-		if ready, ok := es.Cluster.ReadyAt(q, []work.Part{{Host: h.Number}}, es.Now, place.LeaseEnds{Leases: es.leases, Task: t, End: end}); ok {
+		if ready, ok := es.Cluster.ReadyAt(q, []work.Part{{Host: h.Number}}, es.Now, filter.LeaseEnds{Leases: es.leases, Task: t, End: end}); ok {
 			at = min(at, ready)
 		}
 		if at <= es.Now {

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/gpupool/gpupool/internal/core/engine/place"
+	"github.com/gpupool/gpupool/internal/core/engine/filter"
 	"github.com/gpupool/gpupool/internal/core/engine/quota"
 	"github.com/gpupool/gpupool/internal/core/engine/state"
 	"github.com/gpupool/gpupool/internal/core/forecast"
@@ -66,7 +66,7 @@ func (es *Estimator) latestStarts(p *state.Pool, simulated []queuedTask) map[wor
 		}
 		hasBound := at != 0 && !x.blocked && !slices.ContainsFunc(x.models, func(m int) bool { return unbounded[m] })
 		if hasBound && (!hasEarlier[tenant] || !es.mayReachLimit(t, at, holdings[tenant])) { // That test is the slow one.
-			out[t.ID] = place.TruncateToMinute(at.Add(time.Minute))
+			out[t.ID] = filter.TruncateToMinute(at.Add(time.Minute))
 			if x.runTime > 0 {
 				end = at + x.runTime
 			}
@@ -213,14 +213,14 @@ func (es *Estimator) wholeMilli(t *state.Task) int {
 func (es *Estimator) fitAtLimits(t *state.Task) work.Time {
 	defer es.ReinstateReservations(t.Pool, es.SuspendReservations(t.Pool.Reservations))
 	defer es.placer.HideForbidden(t)()
-	if _, at, ok := es.Cluster.EarliestFit(es.placer.Query(t), es.Now, leaseLimits{place.LeaseEnds{Leases: es.leases}}); ok {
+	if _, at, ok := es.Cluster.EarliestFit(es.placer.Query(t), es.Now, leaseLimits{filter.LeaseEnds{Leases: es.leases}}); ok {
 		return max(at, es.Now)
 	}
 	return state.Never
 }
 
 // leaseLimits is like LeaseEnds, but each lease lasts until its time limit, even one that would be preempted.
-type leaseLimits struct{ place.LeaseEnds }
+type leaseLimits struct{ filter.LeaseEnds }
 
 // ExpectedEnd returns when o's lease ends at the latest.
 func (f leaseLimits) ExpectedEnd(o work.Owner) work.Time {

@@ -3,7 +3,7 @@ package explain
 import (
 	"slices"
 
-	"github.com/gpupool/gpupool/internal/core/engine/place"
+	"github.com/gpupool/gpupool/internal/core/engine/filter"
 	"github.com/gpupool/gpupool/internal/core/engine/state"
 	"github.com/gpupool/gpupool/internal/core/queue"
 	"github.com/gpupool/gpupool/internal/core/work"
@@ -56,7 +56,7 @@ func (es *Estimator) StartOfNewTask(t *state.Task, position int) StartEstimate {
 		}
 		latest[i].beforeBooking = state.Never
 		if b := group.booking; b != nil && b.Tenant != tenant {
-			latest[i].beforeBooking = b.From.Add(-place.DistantBooking)
+			latest[i].beforeBooking = b.From.Add(-filter.DistantBooking)
 		}
 	}
 	task := queuedTask{

@@ -6,7 +6,7 @@ import (
 	"sort"
 	"time"
 
-	"github.com/gpupool/gpupool/internal/core/engine/place"
+	"github.com/gpupool/gpupool/internal/core/engine/filter"
 	"github.com/gpupool/gpupool/internal/core/engine/state"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/core/work/remedy"
@@ -268,5 +268,5 @@ func (ex *Explainer) wouldParkOthers(t *state.Task) bool {
 	defer ex.SuspendOwnReservation(t)()
 	defer ex.placer.HideForbidden(t)()
 	plan, ok := ex.placer.FitWithout(t, func(l *state.Lease) bool { return l.OwningTask.IsIdle() && ex.MayPark(l.OwningTask) })
-	return ok && slices.ContainsFunc(place.TasksOf(plan.Victims), func(id work.TaskID) bool { return ex.Tasks[id].IsIdle() })
+	return ok && slices.ContainsFunc(filter.TasksOf(plan.Victims), func(id work.TaskID) bool { return ex.Tasks[id].IsIdle() })
 }

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/gpupool/gpupool/internal/core/engine/place"
+	"github.com/gpupool/gpupool/internal/core/engine/filter"
 	"github.com/gpupool/gpupool/internal/core/engine/state"
 	"github.com/gpupool/gpupool/internal/core/work"
 )
@@ -20,7 +20,7 @@ func (ex *Explainer) describeClaim(t *state.Task) string {
 		return "; its claim on its GPUs has ended, so when it wakes, it waits for any job that has them"
 	}
 	if end := ex.placer.ClaimEnd(t); end != 0 {
-		return "; its GPUs are kept for it until " + place.TruncateToMinute(end).Text()
+		return "; its GPUs are kept for it until " + filter.TruncateToMinute(end).Text()
 	}
 	return ""
 }
@@ -40,7 +40,7 @@ func (ex *Explainer) whyClaimed(t *state.Task, parts []work.Part) work.Reason {
 		reason.Msg += "; it waits for " + state.TaskList(lenders, ex.visibleTo(t))
 	}
 	if lastEnd != 0 && lastEnd < state.Never {
-		reason.Msg += "; they are kept until " + place.TruncateToMinute(lastEnd).Text()
+		reason.Msg += "; they are kept until " + filter.TruncateToMinute(lastEnd).Text()
 	}
 	return reason
 }
@@ -70,7 +70,7 @@ func (ex *Explainer) describeHolders(t *state.Task) string {
 		return text + "; its tenant's guaranteed quota allows that from " + protectedUntil.Text()
 	}
 	if end < state.Never {
-		text += "; time limits free them by " + place.TruncateToMinute(end.Add(time.Minute)).Text()
+		text += "; time limits free them by " + filter.TruncateToMinute(end.Add(time.Minute)).Text()
 	}
 	return text
 }

@@ -3,7 +3,7 @@ package explain
 import (
 	"fmt"
 
-	"github.com/gpupool/gpupool/internal/core/engine/place"
+	"github.com/gpupool/gpupool/internal/core/engine/filter"
 	"github.com/gpupool/gpupool/internal/core/engine/state"
 	"github.com/gpupool/gpupool/internal/core/queue"
 	"github.com/gpupool/gpupool/internal/core/work"
@@ -29,7 +29,7 @@ func (ex *Explainer) whyPodsStay(t *state.Task) string {
 type BudgetSearches map[queue.SubQueueKey][]work.TaskID
 
 // InTheWay is BudgetsInTheWay, for at most maxBoundSearches sub-queues.
-func (known BudgetSearches) InTheWay(pl *place.Placer, t *state.Task) []work.TaskID {
+func (known BudgetSearches) InTheWay(pl *filter.Placer, t *state.Task) []work.TaskID {
 	if own := t.Reservation(); len(pl.PDBProtected) == 0 || own != nil && own.Preempts() || !pl.Pools.WithinGuarantee(t) {
 		return nil
 	}

@@ -4,7 +4,7 @@ import (
 	"iter"
 	"slices"
 
-	"github.com/gpupool/gpupool/internal/core/engine/place"
+	"github.com/gpupool/gpupool/internal/core/engine/filter"
 	"github.com/gpupool/gpupool/internal/core/engine/state"
 	"github.com/gpupool/gpupool/internal/core/queue"
 	"github.com/gpupool/gpupool/internal/core/work"
@@ -106,7 +106,7 @@ func (ex *Explainer) describeDemotion(t *state.Task, rank queue.Rank) string {
 		return ""
 	}
 	return "it needs more than is left of your fair share, so tasks that fit in theirs rank higher, until " +
-		place.TruncateToMinute(t.DemotionEnd()).Text() + " at the latest"
+		filter.TruncateToMinute(t.DemotionEnd()).Text() + " at the latest"
 }
 
 // whyAhead names what puts other before t.

@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"slices"
 
-	"github.com/gpupool/gpupool/internal/core/engine/place"
+	"github.com/gpupool/gpupool/internal/core/engine/filter"
 	"github.com/gpupool/gpupool/internal/core/engine/state"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/core/work/remedy"
@@ -61,7 +61,7 @@ func (ex *Explainer) alternatives(t *state.Task) Advice {
 // they had no floor.
 func (ex *Explainer) waitsOnlyForBusyFloor(t *state.Task) bool {
 	p := t.Pool
-	if !ex.pools.HasFloor(p) || !p.Floor.Busy || !ex.placer.Oversized(t) || ex.WhyWaiting(t).Obstacle != place.ByFloor {
+	if !ex.pools.HasFloor(p) || !p.Floor.Busy || !ex.placer.Oversized(t) || ex.WhyWaiting(t).Obstacle != filter.ByFloor {
 		return false
 	}
 	sparesPinned := ex.placer.FloorBeside(p, t.Request(), true /* onlyUsable */) >= ex.placer.HeldByPins(p)

@@ -6,8 +6,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/gpupool/gpupool/internal/core/engine/booking"
-	"github.com/gpupool/gpupool/internal/core/engine/place"
+	"github.com/gpupool/gpupool/internal/core/engine/calendar"
+	"github.com/gpupool/gpupool/internal/core/engine/filter"
 	"github.com/gpupool/gpupool/internal/core/engine/state"
 	"github.com/gpupool/gpupool/internal/core/forecast"
 	"github.com/gpupool/gpupool/internal/core/queue"
@@ -26,16 +26,16 @@ import (
 // latest start of never means that the task may start there at any time.
 type Estimator struct {
 	*state.Env
-	bookings  *booking.Calendar
+	bookings  *calendar.Calendar
 	predictor *state.Predictor
 	pools     *state.PoolStore
 	leases    *state.LeaseStore
-	placer    *place.Placer
-	backfill  *place.Backfill
+	placer    *filter.Placer
+	backfill  *filter.Backfill
 }
 
 // NewEstimator takes the stores and components that it uses.
-func NewEstimator(s *state.Stores, pl *place.Placer, bf *place.Backfill) *Estimator {
+func NewEstimator(s *state.Stores, pl *filter.Placer, bf *filter.Backfill) *Estimator {
 	return &Estimator{
 		Env:       s.Env,
 		bookings:  s.Bookings,
@@ -181,7 +181,7 @@ const maxClaimEnds = 16
 // gpuGroups groups a pool's GPUs by their next booking, claims and reservation, and maps each GPU to its group.
 func (es *Estimator) gpuGroups(p *state.Pool) (all []gpuGroup, groupOf map[int]int) {
 	all, groupOf = []gpuGroup{{}}, map[int]int{}
-	for _, b := range slices.SortedStableFunc(slices.Values(es.bookings.All()), func(a, b *booking.Entry) int { return cmp.Compare(a.From, b.From) }) {
+	for _, b := range slices.SortedStableFunc(slices.Values(es.bookings.All()), func(a, b *calendar.Entry) int { return cmp.Compare(a.From, b.From) }) {
 		if b.Pool != p.Name || es.Now >= b.To {
 			continue
 		}
@@ -270,7 +270,7 @@ func (sim *simulation) addRelease(after time.Duration, r gpuRelease) {
 func (es *Estimator) addQueue(p *state.Pool, likely, late *simulation) {
 	requests := map[*queue.SubQueue]*subQueueRequest{}
 	groups := slices.Clone(likely.groups) // A simulation ends their reservations as it runs.
-	windows := map[*state.Reservation]place.Window{}
+	windows := map[*state.Reservation]filter.Window{}
 	for _, r := range p.BackfillReservations() {
 		windows[r] = es.backfill.WindowOf(r)
 	}
@@ -321,7 +321,7 @@ func (es *Estimator) addQueue(p *state.Pool, likely, late *simulation) {
 
 // latestBackfill is the last time at which t may start on the GPUs of a reservation, which may be
 // nil. It is 0 if t must wait for the reservation's task.
-func (es *Estimator) latestBackfill(t *state.Task, r *state.Reservation, w place.Window) work.Time {
+func (es *Estimator) latestBackfill(t *state.Task, r *state.Reservation, w filter.Window) work.Time {
 	switch {
 	case r == nil || r.Task == t.ID || !r.Preempts() && es.pools.MayTakeReservationOf(t, r):
 		return state.Never // There is no deadline.

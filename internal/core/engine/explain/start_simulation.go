@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"slices"
 
-	"github.com/gpupool/gpupool/internal/core/engine/booking"
+	"github.com/gpupool/gpupool/internal/core/engine/calendar"
 	"github.com/gpupool/gpupool/internal/core/engine/state"
 	"github.com/gpupool/gpupool/internal/core/work"
 )
@@ -27,7 +27,7 @@ type simulation struct {
 // gpuGroup is the GPUs that have the same next booking and the same reservation.
 type gpuGroup struct {
 	free         []int              // free capacity in thousandths of a GPU, by GPU model index
-	booking      *booking.Entry     // nil for unbooked GPUs
+	booking      *calendar.Entry    // nil for unbooked GPUs
 	reservation  *state.Reservation // nil for unreserved GPUs, and once its task has started
 	claimedUntil work.Time          // when the claims of parked tasks on them end; 0 if there are none
 }

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/gpupool/gpupool/internal/core/engine/booking"
+	"github.com/gpupool/gpupool/internal/core/engine/calendar"
 	"github.com/gpupool/gpupool/internal/core/engine/state"
 	"github.com/gpupool/gpupool/internal/core/work"
 )
@@ -20,7 +20,7 @@ func randomSimulation(seed uint64) *simulation {
 	for i := range 1 + rng.IntN(6) {
 		g := gpuGroup{free: []int{500 * rng.IntN(3), 1000 * rng.IntN(2)}}
 		if from := someTime(); i > 0 && rng.IntN(2) == 0 {
-			g.booking = &booking.Entry{Booking: work.Booking{Tenant: tenant(), From: from, To: from + someTime()}}
+			g.booking = &calendar.Entry{Booking: work.Booking{Tenant: tenant(), From: from, To: from + someTime()}}
 		}
 		if i > 0 && rng.IntN(3) == 0 {
 			g.reservation = &state.Reservation{Task: work.TaskID(1 + rng.IntN(5))}

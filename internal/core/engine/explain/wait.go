@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/gpupool/gpupool/internal/core/engine/place"
+	"github.com/gpupool/gpupool/internal/core/engine/filter"
 	"github.com/gpupool/gpupool/internal/core/engine/state"
 	"github.com/gpupool/gpupool/internal/core/placement"
 	"github.com/gpupool/gpupool/internal/core/work"
@@ -14,7 +14,7 @@ import (
 // Cause is why a task is queued. Every view prints it. Its message names only tasks that its reader may see, and gives no advice.
 type Cause struct {
 	work.Reason
-	Obstacle place.Obstacle
+	Obstacle filter.Obstacle
 }
 
 // WhyWaiting puts a queued task through the tests of Scheduler.tryPlace, and reports the first that it fails.
@@ -27,23 +27,23 @@ func (ex *Explainer) WhyWaiting(t *state.Task) Cause {
 // FirstObstacle is WhyWaiting without the search for servers, which is too slow for the thousands of reasons of one Step.
 func (ex *Explainer) FirstObstacle(t *state.Task) Cause {
 	if t.Gated() {
-		return Cause{ex.whyGated(t), place.ByGate}
+		return Cause{ex.whyGated(t), filter.ByGate}
 	}
 	if reason := cmp.Or(ex.placer.WhyBlocked(t), ex.whyLatencyReserve(t)); reason.Code != "" {
-		return Cause{reason, place.ByLimit}
+		return Cause{reason, filter.ByLimit}
 	}
 	defer ex.SuspendOwnReservation(t)()
 	q := ex.placer.Query(t)
 	parts, reason := ex.placer.Choose(t, q)
 	if parts != nil {
-		return Cause{work.WaitTurn.Reasonf("it fits now and is next in the queue"), place.ByNothing}
+		return Cause{work.WaitTurn.Reasonf("it fits now and is next in the queue"), filter.ByNothing}
 	}
 	if reason = cmp.Or(reason, ex.whyModelLimitOrHostReserve(t, q)); reason.Code != "" {
-		return Cause{reason, place.ByLimit}
+		return Cause{reason, filter.ByLimit}
 	}
 
 	if reason = ex.placer.WhyAwaitsModels(t); reason.Code != "" {
-		return Cause{reason, place.ByRunningTasks}
+		return Cause{reason, filter.ByRunningTasks}
 	}
 	causes := ex.claimsInTheWay(t)
 	if len(causes) == 0 || t.GathersGPUs() {
@@ -71,7 +71,7 @@ func (ex *Explainer) whyNoRoom(t *state.Task) Cause {
 		} else if t.Spec.AdoptedWorkload != "" && r.CPUMilli+r.MemMiB > 0 {
 			reason.Msg += ", counting only the CPUs and memory that other pods have left"
 		}
-		return Cause{reason, place.ByHardware}
+		return Cause{reason, filter.ByHardware}
 	}
 	if t.GathersGPUs() {
 		reason.Code = work.WaitOwnReservation
@@ -79,17 +79,17 @@ func (ex *Explainer) whyNoRoom(t *state.Task) Cause {
 	}
 	if moves != "" {
 		reason.Msg = fmt.Sprintf("needs %s; %s", r, moves)
-		return Cause{reason, place.ByRunningTasks}
+		return Cause{reason, filter.ByRunningTasks}
 	}
 	if clause := ex.whyPodsStay(t); clause != "" {
 		reason.Msg += "; " + clause
-		return Cause{reason, place.ByPods}
+		return Cause{reason, filter.ByPods}
 	}
 	if until, _ := ex.placer.BorrowersProtectedUntil(t); until > ex.Now {
 		reason.Msg += "; it is within its guaranteed quota, but queue.min_runtime protects tasks in its way until " + until.Text()
-		return Cause{reason, place.ByMinRuntime}
+		return Cause{reason, filter.ByMinRuntime}
 	}
-	return Cause{reason, place.ByRunningTasks}
+	return Cause{reason, filter.ByRunningTasks}
 }
 
 func (ex *Explainer) whyLatencyReserve(t *state.Task) work.Reason {
@@ -163,7 +163,7 @@ func (ex *Explainer) describeMoves(t *state.Task) string {
 		return "models are moving off its GPUs, by " + end.Text() + " at the latest; it starts when their last answers there have ended"
 	}
 	isWorker := func(id work.TaskID) bool { return ex.Tasks[id].IsModelWorker() }
-	if t.Reservation() != nil && slices.ContainsFunc(place.TasksOf(ex.placer.WorkersInTheWay(t, place.NoneIsIdle).Victims), isWorker) {
+	if t.Reservation() != nil && slices.ContainsFunc(filter.TasksOf(ex.placer.WorkersInTheWay(t, filter.NoneIsIdle).Victims), isWorker) {
 		return "models are leaving its GPUs; those in use first start elsewhere, which takes at most two engine starts"
 	}
 	return ""

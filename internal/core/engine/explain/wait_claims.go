@@ -3,7 +3,7 @@ package explain
 import (
 	"slices"
 
-	"github.com/gpupool/gpupool/internal/core/engine/place"
+	"github.com/gpupool/gpupool/internal/core/engine/filter"
 	"github.com/gpupool/gpupool/internal/core/engine/state"
 	"github.com/gpupool/gpupool/internal/core/work"
 )
@@ -29,14 +29,14 @@ func (ex *Explainer) claimsInTheWay(t *state.Task) (causes []Cause) {
 	if t.Pool.Floor != nil && !t.IsModelWorker() {
 		s.workers = pl.ModelWorkers(t.Pool)
 	}
-	all := []place.Obstacle{place.ByBooking, place.ByParkedTask, place.ByReservation, place.ByFloor}
+	all := []filter.Obstacle{filter.ByBooking, filter.ByParkedTask, filter.ByReservation, filter.ByFloor}
 	lifted := all
 	parts := s.findWithout(lifted)
 	if parts == nil {
 		return nil
 	}
 	for _, claim := range slices.Backward(all) { // The floor is always there, so any other claim says more.
-		fewer := slices.DeleteFunc(slices.Clone(lifted), func(o place.Obstacle) bool { return o == claim })
+		fewer := slices.DeleteFunc(slices.Clone(lifted), func(o filter.Obstacle) bool { return o == claim })
 		if found := s.findWithout(fewer); found != nil {
 			lifted, parts = fewer, found
 		}
@@ -50,9 +50,9 @@ func (ex *Explainer) claimsInTheWay(t *state.Task) (causes []Cause) {
 	return causes
 }
 
-func (s claimSearch) findWithout(lifted []place.Obstacle) []work.Part {
+func (s claimSearch) findWithout(lifted []filter.Obstacle) []work.Part {
 	t := s.task
-	if slices.Contains(lifted, place.ByReservation) {
+	if slices.Contains(lifted, filter.ByReservation) {
 		defer s.LiftReservations(t.Pool)()
 	}
 	q := s.placer.Query(t)
@@ -68,17 +68,17 @@ func (s claimSearch) findWithout(lifted []place.Obstacle) []work.Part {
 }
 
 // describe words a claim on the parts that the task would otherwise get. isAlone says that the reason has no other clause.
-func (s claimSearch) describe(claim place.Obstacle, parts []work.Part, isAlone bool) work.Reason {
+func (s claimSearch) describe(claim filter.Obstacle, parts []work.Part, isAlone bool) work.Reason {
 	t := s.task
 	var reason work.Reason
 	opening := "needs " + t.Request().String() + ", and "
 	switch claim {
-	case place.ByBooking:
+	case filter.ByBooking:
 		return s.whyBooked(t, parts)
-	case place.ByReservation:
+	case filter.ByReservation:
 		reason = s.whyReserved(t, parts)
 		opening = "it would fit now, but "
-	case place.ByFloor:
+	case filter.ByFloor:
 		reason = s.placer.WhyFloor(t)
 	default:
 		reason = s.whyClaimed(t, parts)
@@ -100,7 +100,7 @@ func (ex *Explainer) whyBooked(t *state.Task, parts []work.Part) work.Reason {
 		if t.Spec.AdoptedWorkload != "" { // Every user of gpupool may list the bookings, but not every reader of a pod's events.
 			whose = "another tenant"
 		}
-		reason := work.WaitOtherTenantBooking.Reasonf("%s booked by %s from %s to %s", place.GPUsAre(gpus), whose, b.From.Text(), b.To.Text())
+		reason := work.WaitOtherTenantBooking.Reasonf("%s booked by %s from %s to %s", filter.GPUsAre(gpus), whose, b.From.Text(), b.To.Text())
 		if ex.Now < b.From {
 			reason.Msg += ", and this task might still be running then"
 		}

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/gpupool/gpupool/internal/core/engine/place"
+	"github.com/gpupool/gpupool/internal/core/engine/filter"
 	"github.com/gpupool/gpupool/internal/core/engine/state"
 	"github.com/gpupool/gpupool/internal/core/work"
 )
@@ -60,11 +60,11 @@ func (ex *Explainer) OwnServersInTheWay(t *state.Task) OwnServers {
 	if len(overLimit) == 0 && ex.placer.WhyBlocked(t).Code != "" {
 		return OwnServers{}
 	}
-	_, at := ex.FitAtLast(t, endIf(false /* ownServersEnd */), place.ByLimit)
+	_, at := ex.FitAtLast(t, endIf(false /* ownServersEnd */), filter.ByLimit)
 	var inTheWay []work.TaskID
 	if at == state.Never {
 		var parts []work.Part
-		parts, at = ex.FitAtLast(t, endIf(true /* ownServersEnd */), place.ByLimit)
+		parts, at = ex.FitAtLast(t, endIf(true /* ownServersEnd */), filter.ByLimit)
 		inTheWay = ex.backfill.EndlessOn(t, parts)
 	}
 	all = slices.DeleteFunc(all, func(x *state.Task) bool { return !slices.Contains(inTheWay, x.ID) && !slices.Contains(overLimit, x) })
@@ -72,8 +72,8 @@ func (ex *Explainer) OwnServersInTheWay(t *state.Task) OwnServers {
 }
 
 // FitAtLast is like Backfill.FitAlone, once bookings and parks are over.
-func (ex *Explainer) FitAtLast(t *state.Task, end func(*state.Lease) work.Time, lifted ...place.Obstacle) ([]work.Part, work.Time) {
-	return ex.backfill.FitAlone(t, end, append(lifted, place.ByBooking, place.ByParkedTask)...)
+func (ex *Explainer) FitAtLast(t *state.Task, end func(*state.Lease) work.Time, lifted ...filter.Obstacle) ([]work.Part, work.Time) {
+	return ex.backfill.FitAlone(t, end, append(lifted, filter.ByBooking, filter.ByParkedTask)...)
 }
 
 // serversOverLimit lists the newest of these running tasks, as many as must end for t to be within its tenant's limits.

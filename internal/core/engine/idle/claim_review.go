@@ -3,7 +3,7 @@ package idle
 import (
 	"slices"
 
-	"github.com/gpupool/gpupool/internal/core/engine/place"
+	"github.com/gpupool/gpupool/internal/core/engine/filter"
 	"github.com/gpupool/gpupool/internal/core/engine/state"
 	"github.com/gpupool/gpupool/internal/core/engine/timer"
 	"github.com/gpupool/gpupool/internal/core/work"
@@ -15,13 +15,13 @@ type ClaimReview struct {
 	*state.Step
 	pools  *state.PoolStore
 	leases *state.LeaseStore
-	placer *place.Placer
+	placer *filter.Placer
 
 	NextEnd work.Time // of the timer that is set; not stored
 }
 
 // NewClaimReview takes the stores and components that it uses.
-func NewClaimReview(st *state.Step, s *state.Stores, pl *place.Placer) *ClaimReview {
+func NewClaimReview(st *state.Step, s *state.Stores, pl *filter.Placer) *ClaimReview {
 	return &ClaimReview{Step: st, pools: s.Pools, leases: s.Leases, placer: pl}
 }
 

@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/elastic"
+	"github.com/gpupool/gpupool/internal/core/engine/filter"
 	"github.com/gpupool/gpupool/internal/core/engine/lease"
-	"github.com/gpupool/gpupool/internal/core/engine/place"
 	"github.com/gpupool/gpupool/internal/core/engine/state"
 	"github.com/gpupool/gpupool/internal/core/gpu"
 	"github.com/gpupool/gpupool/internal/core/placement"
@@ -26,12 +26,12 @@ type Elasticity struct {
 	deadlines *state.Deadlines
 	pools     *state.PoolStore
 	leases    *state.LeaseStore
-	placer    *place.Placer
+	placer    *filter.Placer
 	lifecycle *lease.Lifecycle
 }
 
 // NewElasticity takes the stores and components that it uses.
-func NewElasticity(st *state.Step, s *state.Stores, pl *place.Placer, lc *lease.Lifecycle) *Elasticity {
+func NewElasticity(st *state.Step, s *state.Stores, pl *filter.Placer, lc *lease.Lifecycle) *Elasticity {
 	return &Elasticity{
 		Step:      st,
 		predictor: s.Predictor,

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/gpupool/gpupool/internal/core/engine/booking"
+	"github.com/gpupool/gpupool/internal/core/engine/calendar"
 	"github.com/gpupool/gpupool/internal/core/engine/state"
 	"github.com/gpupool/gpupool/internal/core/recall"
 	"github.com/gpupool/gpupool/internal/core/work"
@@ -21,7 +21,7 @@ import (
 // Only tasks with one member are parked or resized in place, which is why those actions address member 0.
 type Lifecycle struct {
 	*state.Step
-	bookings   *booking.Calendar
+	bookings   *calendar.Calendar
 	pools      *state.PoolStore
 	Quarantine *Quarantine
 }
@@ -426,14 +426,14 @@ func (lc *Lifecycle) ReleaseStillNeeded(l *state.Lease) bool {
 
 // mustVacate reports whether a GPU of the lease is being drained or is booked by another tenant now.
 func (lc *Lifecycle) mustVacate(l *state.Lease) bool {
-	return lc.OnDrainingGPU(l) || slices.ContainsFunc(lc.bookings.All(), func(b *booking.Entry) bool {
+	return lc.OnDrainingGPU(l) || slices.ContainsFunc(lc.bookings.All(), func(b *calendar.Entry) bool {
 		return lc.Now >= b.From && slices.Contains(lc.ConflictingLeases(b), l)
 	})
 }
 
 // ConflictingLeases lists the preemptible leases of other tenants on a booking's GPUs.
 // Any external lease counts, because it can only have started there subject to the booking; see DistantBooking.
-func (lc *Lifecycle) ConflictingLeases(b *booking.Entry) (out []*state.Lease) {
+func (lc *Lifecycle) ConflictingLeases(b *calendar.Entry) (out []*state.Lease) {
 	for _, n := range lc.bookings.GPUs(b) {
 		for _, l := range lc.LeasesOnGPU(n) {
 			if l.Tenant() != b.Tenant && !l.Closing && !l.OwningTask.Spec.NoPreempt && !slices.Contains(out, l) {

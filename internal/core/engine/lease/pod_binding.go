@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"slices"
 
-	"github.com/gpupool/gpupool/internal/core/engine/booking"
+	"github.com/gpupool/gpupool/internal/core/engine/calendar"
 	"github.com/gpupool/gpupool/internal/core/engine/state"
 	"github.com/gpupool/gpupool/internal/core/gpu"
 	"github.com/gpupool/gpupool/internal/core/placement"
@@ -157,7 +157,7 @@ func (sr *SiteReports) slicesOn(host int, t *state.Task) (out []work.Slice) {
 // whole, and is not in another tenant's current booking.
 func (sr *SiteReports) usableAsPlaceholder(n int, t *state.Task) bool {
 	g := sr.GPUAt(n)
-	booked := slices.ContainsFunc(sr.lifecycle.bookings.All(), func(b *booking.Entry) bool {
+	booked := slices.ContainsFunc(sr.lifecycle.bookings.All(), func(b *calendar.Entry) bool {
 		return b.Tenant != t.Tenant() && sr.Now >= b.From && slices.Contains(b.GPUs, n)
 	})
 	healthy := !g.Health.OutOfService() || g.Health == gpu.HealthCordoned

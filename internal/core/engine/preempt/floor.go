@@ -3,7 +3,7 @@ package preempt
 import (
 	"slices"
 
-	"github.com/gpupool/gpupool/internal/core/engine/place"
+	"github.com/gpupool/gpupool/internal/core/engine/filter"
 	"github.com/gpupool/gpupool/internal/core/engine/state"
 	"github.com/gpupool/gpupool/internal/core/recall"
 )
@@ -20,7 +20,7 @@ func (pr *Preemptor) awaitsMoves(plan recall.Plan) bool {
 		}
 	}
 	pr.retryNoLaterThan(t.GuaranteeDueAt())
-	return len(pr.placer.WorkersInTheWay(t, place.NoneIsIdle).Victims) > 0
+	return len(pr.placer.WorkersInTheWay(t, filter.NoneIsIdle).Victims) > 0
 }
 
 // mayBeDownFor reports whether a host is one that a successor avoids because its predecessor went missing there. A job

@@ -3,7 +3,7 @@ package preempt
 import (
 	"slices"
 
-	"github.com/gpupool/gpupool/internal/core/engine/place"
+	"github.com/gpupool/gpupool/internal/core/engine/filter"
 	"github.com/gpupool/gpupool/internal/core/engine/state"
 	"github.com/gpupool/gpupool/internal/core/recall"
 	"github.com/gpupool/gpupool/internal/core/work"
@@ -96,7 +96,7 @@ func (s *podSearch) hideClosedHosts() {
 // withVictims adds leases to some victims, and reports whether all may be preempted together.
 func (s *podSearch) withVictims(victims []recall.Victim, leases []*state.Lease) ([]recall.Victim, bool) {
 	for _, l := range leases {
-		if slices.Contains(place.TasksOf(victims), l.Task) {
+		if slices.Contains(filter.TasksOf(victims), l.Task) {
 			continue
 		}
 		c, ok := s.podCandidate(l.Owner(0))
@@ -134,7 +134,7 @@ func (s *podSearch) freesPorts(plan *recall.Plan) bool {
 	frees := true
 	for _, p := range plan.Parts {
 		for _, l := range s.portHolders(p.Host) {
-			if !s.preferred[l.Task] && !slices.Contains(place.TasksOf(plan.Victims), l.Task) {
+			if !s.preferred[l.Task] && !slices.Contains(filter.TasksOf(plan.Victims), l.Task) {
 				s.preferred[l.Task] = true
 				frees = false
 			}
@@ -156,7 +156,7 @@ func (s *podSearch) freesPorts(plan *recall.Plan) bool {
 
 // keepsNeighbours checks that each term of the pods' affinity is still satisfied. Otherwise it spares a task that does so.
 func (s *podSearch) keepsNeighbours(plan *recall.Plan) bool {
-	victims := place.TasksOf(plan.Victims)
+	victims := filter.TasksOf(plan.Victims)
 	stays := func(id work.TaskID) bool { return !slices.Contains(victims, id) }
 	for _, p := range plan.Parts {
 		for _, neighbours := range s.ruleOn(p.Host).OneMustStay {

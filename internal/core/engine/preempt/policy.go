@@ -5,8 +5,8 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/elastic"
+	"github.com/gpupool/gpupool/internal/core/engine/filter"
 	"github.com/gpupool/gpupool/internal/core/engine/lease"
-	"github.com/gpupool/gpupool/internal/core/engine/place"
 	"github.com/gpupool/gpupool/internal/core/engine/quota"
 	"github.com/gpupool/gpupool/internal/core/engine/state"
 	"github.com/gpupool/gpupool/internal/core/engine/timer"
@@ -30,12 +30,12 @@ type Policy struct {
 	pools        *state.PoolStore
 	leases       *state.LeaseStore
 	passTriggers *state.PassTriggers
-	placer       *place.Placer
+	placer       *filter.Placer
 	lifecycle    *lease.Lifecycle
 }
 
 // NewPolicy takes the stores and components that it uses.
-func NewPolicy(st *state.Step, s *state.Stores, pl *place.Placer, lc *lease.Lifecycle) *Policy {
+func NewPolicy(st *state.Step, s *state.Stores, pl *filter.Placer, lc *lease.Lifecycle) *Policy {
 	return &Policy{
 		Step:         st,
 		quota:        s.Quota,
@@ -156,7 +156,7 @@ func (pe *Policy) worthRestarts(t *state.Task, plan recall.Plan) bool {
 	}
 
 	// Estimate how long t would wait without the restarts.
-	_, at, ok := pe.Cluster.EarliestFit(pe.placer.Query(t), pe.Now, place.LeaseEnds{Leases: pe.leases, Task: t, End: pe.predictor.ExpectedEnd})
+	_, at, ok := pe.Cluster.EarliestFit(pe.placer.Query(t), pe.Now, filter.LeaseEnds{Leases: pe.leases, Task: t, End: pe.predictor.ExpectedEnd})
 	if !ok || at >= state.Never {
 		return true // it might wait for ever
 	}

@@ -66,7 +66,7 @@ type BackfillPolicy int
 
 // The backfill policies.
 const (
-	BackfillWithReservation BackfillPolicy = iota // tasks that do not delay the blocked task (place/backfill.go)
+	BackfillWithReservation BackfillPolicy = iota // tasks that do not delay the blocked task (filter/backfill.go)
 	BackfillNone                                  // none that could use the same GPU models
 	BackfillAny                                   // any task that fits
 )

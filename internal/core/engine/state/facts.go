@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/elastic"
-	"github.com/gpupool/gpupool/internal/core/engine/booking"
+	"github.com/gpupool/gpupool/internal/core/engine/calendar"
 	"github.com/gpupool/gpupool/internal/core/engine/inventory"
 	"github.com/gpupool/gpupool/internal/core/engine/quota"
 	"github.com/gpupool/gpupool/internal/core/engine/registry"
@@ -34,9 +34,9 @@ type (
 	TokenSet                = registry.TokenSet
 	TokenRemoved            = registry.TokenRemoved
 	ModelDefinitionSet      = registry.ModelDefinitionSet
-	Booked                  = booking.Booked
-	BookingReviewed         = booking.BookingReviewed
-	BookingEnded            = booking.BookingEnded
+	Booked                  = calendar.Booked
+	BookingReviewed         = calendar.BookingReviewed
+	BookingEnded            = calendar.BookingEnded
 	ModelLearned            = inventory.ModelLearned
 	HostJoined              = inventory.HostJoined
 	HostInfoReplaced        = inventory.HostInfoReplaced

@@ -5,7 +5,7 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/gpupool/gpupool/internal/core/engine/booking"
+	"github.com/gpupool/gpupool/internal/core/engine/calendar"
 	"github.com/gpupool/gpupool/internal/core/engine/inventory"
 	"github.com/gpupool/gpupool/internal/core/engine/quota"
 	"github.com/gpupool/gpupool/internal/core/engine/timer"
@@ -23,7 +23,7 @@ type LeaseStore struct {
 	*Env
 	inventory *inventory.Inventory
 	quota     *quota.Ledger
-	bookings  *booking.Calendar
+	bookings  *calendar.Calendar
 	deadlines *Deadlines
 	pools     *PoolStore
 

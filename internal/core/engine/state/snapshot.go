@@ -4,7 +4,7 @@ import (
 	"slices"
 
 	"github.com/gpupool/gpupool/internal/core/elastic"
-	"github.com/gpupool/gpupool/internal/core/engine/booking"
+	"github.com/gpupool/gpupool/internal/core/engine/calendar"
 	"github.com/gpupool/gpupool/internal/core/engine/inventory"
 	"github.com/gpupool/gpupool/internal/core/engine/quota"
 	"github.com/gpupool/gpupool/internal/core/engine/registry"
@@ -36,7 +36,7 @@ type SmallState struct {
 	Accounts   []quota.AccountState        `json:"accounts,omitempty"`
 	PoolStates []PoolState                 `json:"lines,omitempty"` // in the order of Pools
 	registry.Contents
-	booking.Entries
+	calendar.Entries
 	PurgedUntil  map[string]work.Time   `json:"purged_until,omitempty"`
 	TenantsBegan map[string]work.TaskID `json:"tenants_began,omitempty"`
 }

@@ -2,7 +2,7 @@ package state
 
 import (
 	"github.com/gpupool/gpupool/internal/core/elastic"
-	"github.com/gpupool/gpupool/internal/core/engine/booking"
+	"github.com/gpupool/gpupool/internal/core/engine/calendar"
 	"github.com/gpupool/gpupool/internal/core/engine/inventory"
 	"github.com/gpupool/gpupool/internal/core/engine/quota"
 	"github.com/gpupool/gpupool/internal/core/engine/registry"
@@ -18,7 +18,7 @@ type Stores struct {
 	Env       *Env
 	Inventory *inventory.Inventory
 	Quota     *quota.Ledger
-	Bookings  *booking.Calendar
+	Bookings  *calendar.Calendar
 	Registry  *registry.Registry
 	Pools     *PoolStore
 	Leases    *LeaseStore
@@ -46,7 +46,7 @@ func NewStep(cfg Config, record func(Fact)) *Step {
 func NewStores(en *Env) *Stores {
 	s := &Stores{Env: en}
 	s.Inventory = inventory.New(en.Cluster, &en.Timers)
-	s.Bookings = booking.New(en.Cluster, &en.Timers)
+	s.Bookings = calendar.New(en.Cluster, &en.Timers)
 	s.Quota = quota.New(en.Cluster)
 	s.Registry = registry.New()
 	s.Predictor = &Predictor{Env: en, Forecast: forecast.New(en.Cfg.Forecast)}

@@ -1,6 +1,6 @@
-// Package booking stores advance reservations: GPUs that belong to one tenant for a period. Look-ups
+// Package calendar stores bookings (advance reservations): GPUs that belong to one tenant for a period. Look-ups
 // are linear in the number of bookings, which pools limit for each tenant.
-package booking
+package calendar
 
 import (
 	"cmp"

@@ -1,9 +1,9 @@
-package place
+package filter
 
 import (
 	"slices"
 
-	"github.com/gpupool/gpupool/internal/core/engine/booking"
+	"github.com/gpupool/gpupool/internal/core/engine/calendar"
 	"github.com/gpupool/gpupool/internal/core/engine/state"
 	"github.com/gpupool/gpupool/internal/core/work"
 )
@@ -49,7 +49,7 @@ func (pl *Placer) SparingBookings(t *state.Task, search func() []work.Part) []wo
 
 // AwaitsMaintenance reports whether a queued task cannot start until a maintenance window has ended.
 func (pl *Placer) AwaitsMaintenance(t *state.Task) bool {
-	return slices.ContainsFunc(pl.Bookings.All(), func(b *booking.Entry) bool {
+	return slices.ContainsFunc(pl.Bookings.All(), func(b *calendar.Entry) bool {
 		return b.All && b.Pool == t.Pool.Name && !pl.MayUseBooked(t, b)
 	})
 }

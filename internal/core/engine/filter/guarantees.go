@@ -1,9 +1,9 @@
-package place
+package filter
 
 import (
 	"slices"
 
-	"github.com/gpupool/gpupool/internal/core/engine/booking"
+	"github.com/gpupool/gpupool/internal/core/engine/calendar"
 	"github.com/gpupool/gpupool/internal/core/engine/quota"
 	"github.com/gpupool/gpupool/internal/core/engine/state"
 	"github.com/gpupool/gpupool/internal/core/gpu"
@@ -17,7 +17,7 @@ import (
 type Guarantees struct {
 	*state.Env
 	quota    *quota.Ledger
-	bookings *booking.Calendar
+	bookings *calendar.Calendar
 	Leases   *state.LeaseStore
 
 	cached   *quota.NonPreemptibleUsage
@@ -50,7 +50,7 @@ func (gu *Guarantees) WhyForbidden(t *state.Task, parts []work.Part) work.Reason
 // the tenant has a booking, since the task may fit there.
 func (gu *Guarantees) WhyForbiddenBySize(t *state.Task) work.Reason {
 	if !gu.quota.AnyGuarantee() || !t.NonPreemptible() ||
-		slices.ContainsFunc(gu.bookings.All(), func(b *booking.Entry) bool { return b.Tenant == t.Tenant() }) {
+		slices.ContainsFunc(gu.bookings.All(), func(b *calendar.Entry) bool { return b.Tenant == t.Tenant() }) {
 		return work.Reason{}
 	}
 	// This part has only a size, in thousandths of a GPU, and names no GPUs.
@@ -67,7 +67,7 @@ func (gu *Guarantees) NonPreemptibleUsage() *quota.NonPreemptibleUsage {
 }
 
 // UsageWithout is NonPreemptibleUsage as it would be without a booking.
-func (gu *Guarantees) UsageWithout(except *booking.Entry) *quota.NonPreemptibleUsage {
+func (gu *Guarantees) UsageWithout(except *calendar.Entry) *quota.NonPreemptibleUsage {
 	usage := gu.quota.NewNonPreemptibleUsage()
 	for _, b := range gu.bookings.All() {
 		if b == except || b.All { // No guarantee holds during maintenance, and all do before and after it.

@@ -1,4 +1,4 @@
-package place
+package filter
 
 import (
 	"cmp"
@@ -6,7 +6,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/gpupool/gpupool/internal/core/engine/booking"
+	"github.com/gpupool/gpupool/internal/core/engine/calendar"
 	"github.com/gpupool/gpupool/internal/core/engine/state"
 	"github.com/gpupool/gpupool/internal/core/placement"
 	"github.com/gpupool/gpupool/internal/core/work"
@@ -53,7 +53,7 @@ func (pl *Placer) chooseFloor(p *state.Pool, size int) (gpus []int) {
 	onHost := map[int]int{} // GPUs that a worker could have at once
 	for _, g := range slices.Backward(pl.SuitableGPUs(p, p.Floor.Request)) {
 		jobs := slices.DeleteFunc(pl.LeasesOnGPU(g.Number), func(l *state.Lease) bool { return l.OwningTask.IsModelWorker() })
-		booked := func(b *booking.Entry) bool { return pl.Now >= b.From && slices.Contains(b.GPUs, g.Number) }
+		booked := func(b *calendar.Entry) bool { return pl.Now >= b.From && slices.Contains(b.GPUs, g.Number) }
 		switch {
 		case !pl.InService(g) || slices.Contains(gpus, g.Number) || slices.ContainsFunc(pl.Bookings.All(), booked):
 		case slices.ContainsFunc(pl.LeasesOnGPU(g.Number), (*state.Lease).IsReplaced):

@@ -1,9 +1,9 @@
-package place
+package filter
 
 import (
 	"slices"
 
-	"github.com/gpupool/gpupool/internal/core/engine/booking"
+	"github.com/gpupool/gpupool/internal/core/engine/calendar"
 	"github.com/gpupool/gpupool/internal/core/engine/state"
 	"github.com/gpupool/gpupool/internal/core/work"
 )
@@ -54,7 +54,7 @@ func (pl *Placer) ForbiddenLentGPUs(t *state.Task) (gpus []int) {
 		return nil
 	}
 	for g, lenders := range pl.Leases.ParkedTasksByGPU { // map order is irrelevant: a set
-		isOwnBooking := func(b *booking.Entry) bool {
+		isOwnBooking := func(b *calendar.Entry) bool {
 			return b.Tenant == t.Tenant() && b.From <= pl.Now && pl.Now < b.To && slices.Contains(b.GPUs, g)
 		}
 		hasClaimToo := slices.Contains(lenders, t) && !t.HasLostClaim()

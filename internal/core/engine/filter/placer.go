@@ -1,4 +1,4 @@
-package place
+package filter
 
 import (
 	"cmp"
@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/gpupool/gpupool/internal/core/engine/booking"
+	"github.com/gpupool/gpupool/internal/core/engine/calendar"
 	"github.com/gpupool/gpupool/internal/core/engine/quota"
 	"github.com/gpupool/gpupool/internal/core/engine/state"
 	"github.com/gpupool/gpupool/internal/core/gpu"
@@ -32,7 +32,7 @@ import (
 type Placer struct {
 	*state.Env
 	Quota      *quota.Ledger
-	Bookings   *booking.Calendar
+	Bookings   *calendar.Calendar
 	Pools      *state.PoolStore
 	Leases     *state.LeaseStore
 	Guarantees *Guarantees
@@ -326,8 +326,8 @@ func (pl *Placer) BookedGPUs(t *state.Task) (booked []int) {
 
 // ClosedBookings yields the bookings for which MayUseBooked is false. A pass asks this for every queued task, so it skips
 // those that begin after one for which the task is in time.
-func (pl *Placer) ClosedBookings(t *state.Task) iter.Seq[*booking.Entry] {
-	return func(yield func(*booking.Entry) bool) {
+func (pl *Placer) ClosedBookings(t *state.Task) iter.Seq[*calendar.Entry] {
+	return func(yield func(*calendar.Entry) bool) {
 		inTimeFrom := state.Never
 		for _, b := range pl.Bookings.All() {
 			switch {
@@ -342,7 +342,7 @@ func (pl *Placer) ClosedBookings(t *state.Task) iter.Seq[*booking.Entry] {
 }
 
 // MayUseBooked reports whether a queued task may start on a booking's GPUs now.
-func (pl *Placer) MayUseBooked(t *state.Task, b *booking.Entry) bool {
+func (pl *Placer) MayUseBooked(t *state.Task, b *calendar.Entry) bool {
 	return t.Tenant() == b.Tenant || // The booking is its tenant's own.
 		pl.Now >= b.To || // The booking is over.
 		pl.Now < b.From && (pl.Now <= pl.LatestStart(t, b) || pl.mayStartLate(t, b))
@@ -351,7 +351,7 @@ func (pl *Placer) MayUseBooked(t *state.Task, b *booking.Entry) bool {
 // mayStartLate reports whether t may start on a booking's GPUs after LatestStart. It may if it was parked on those
 // GPUs, or if tasks there have already been preempted for it. t is itself preempted if it still runs when the booking
 // begins.
-func (pl *Placer) mayStartLate(t *state.Task, b *booking.Entry) bool {
+func (pl *Placer) mayStartLate(t *state.Task, b *calendar.Entry) bool {
 	if t.IsParked() {
 		return slices.ContainsFunc(b.GPUs, t.CurrentLease.Parts[0].HeldBeforeParking)
 	}
@@ -362,7 +362,7 @@ func (pl *Placer) mayStartLate(t *state.Task, b *booking.Entry) bool {
 // LatestStart is the last time at which t may start on GPUs that another tenant has booked, or 0 if it may not. A task
 // that agreed to be requeued always may. Any other must be expected to end before the booking begins. Within
 // DistantBooking of that, only its user's own word counts: a time limit or an estimate.
-func (pl *Placer) LatestStart(t *state.Task, b *booking.Entry) work.Time {
+func (pl *Placer) LatestStart(t *state.Task, b *calendar.Entry) work.Time {
 	switch {
 	case t.NonPreemptible() && !t.Spec.NoPreempt: // It is an external lease, which has no time limit.
 		return b.From.Add(-DistantBooking)
