@@ -7,14 +7,13 @@ import (
 
 	"github.com/gpupool/gpupool/internal/core/engine/explain"
 	"github.com/gpupool/gpupool/internal/core/engine/filter"
-	"github.com/gpupool/gpupool/internal/core/engine/quota"
 	"github.com/gpupool/gpupool/internal/core/engine/state"
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
 // NextGPU estimates when a tenant would get one more GPU of a pool. It costs as much as EstimateStarts.
 func (e *Engine) NextGPU(poolName, tenant string) (next NextGPU) {
-	p, oneGPU := e.pools.ByName[poolName], quota.Usage{Milli: 1000, Running: 1}
+	p := e.pools.ByName[poolName]
 	if p == nil {
 		return next
 	}
@@ -25,9 +24,9 @@ func (e *Engine) NextGPU(poolName, tenant string) (next NextGPU) {
 		if next.Blocked = e.placer.WhyBlocked(plain); next.Blocked.Code != "" {
 			return next
 		}
-		next.Guaranteed = e.quota.Claimable(tenant) > 0 && e.quota.WithinGuarantee(tenant, poolName, 1000, oneGPU)
+		next.Guaranteed = e.pools.WithinGuarantee(plain)
 	}
-	next.Ahead = explain.AheadOfNewTask(e.pools, p, tenant, next.Guaranteed)
+	next.Ahead = explain.AheadOfNewTask(e.pools, plain)
 	if next.Ahead < explain.MaxEstimates {
 		next.Start = e.estimator.StartOfNewTask(plain, next.Ahead)
 	}

@@ -67,3 +67,18 @@ func TestBookingHoldsItsSevenths(t *testing.T) {
 		t.Errorf("%d sevenths run, want 7; the bookings are %+v", got, l.e.Bookings())
 	}
 }
+
+// Seven sevenths count as 1001, and still leave room for two whole GPUs in a guarantee of three.
+func TestNextGPUIsRankedLikeATaskBesideSevenths(t *testing.T) {
+	l := newMembersLab(t, 1)
+	l.changePool(func(p *work.Pool) { p.MinRuntime = 5 * time.Hour })
+	l.step(SetTenant{work.Tenant{Name: "ann", GuaranteeGPUs: 3}})
+	l.startSevenths(work.Spec{Tenant: "ann"}, 7)()
+	l.start("bob", 3, 0)
+	l.start("ann", 1, 0)
+	l.start("eve", 1, 0)
+	next := l.e.NextGPU("p", "ann")
+	if told := l.explanation(l.start("ann", 1, 0)); next.Ahead != 1 || told.Ahead != 1 {
+		t.Errorf("Ann expects %d tasks ahead, and is told of %d; want only her own", next.Ahead, told.Ahead)
+	}
+}

@@ -5,7 +5,6 @@ import (
 
 	"github.com/gpupool/gpupool/internal/core/engine/filter"
 	"github.com/gpupool/gpupool/internal/core/engine/state"
-	"github.com/gpupool/gpupool/internal/core/queue"
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
@@ -18,25 +17,21 @@ type NextGPU struct {
 	Start      StartEstimate // if it had to wait for running tasks to end; without Late
 }
 
-// AheadOfNewTask counts the queued tasks that would rank before a new one. It mirrors PoolStore.Rank.
-func AheadOfNewTask(ps *state.PoolStore, p *state.Pool, tenant string, guaranteed bool) (ahead int) {
+// AheadOfNewTask counts the queued tasks that would rank before t if it were submitted now.
+func AheadOfNewTask(ps *state.PoolStore, t *state.Task) (ahead int) {
 	// One more active tenant lowers the others' fair shares, so all are ranked in a copy of the pool.
-	joined := *p
-	joined.Shares = p.Shares.WithQueued(tenant)
-	predicted := ps.Predictor.Forecast.Predict(state.ForecastJob(&work.Spec{Tenant: tenant, Request: work.Request{GPUs: 1}}, 0))
-	key := queue.SortKey(queue.Job{Since: ps.Now, Priority: work.Normal, RunTime: predicted.RankedLength()}, p.WeightOfPriority())
+	joined := *t.Pool
+	joined.Shares = t.Pool.Shares.WithQueued(t.Tenant())
+
+	submitted := *t
+	submitted.Pool = &joined
+	submitted.EligibleSince = ps.Now
+	submitted.Prediction = ps.Predictor.Forecast.Predict(state.ForecastJob(&work.Spec{Tenant: t.Tenant(), Request: work.Request{GPUs: 1}}, 0))
+
 	order := NewExpectedOrder(ps, &joined)
+	ownRank := ps.RankIfQueued(&submitted, order.startedMilli)
 	for _, rank := range order.all() {
-		started := order.startedMilli[tenant]
-		class, headStart := ps.Standing(&joined, tenant, started)
-		own := queue.Rank{Class: class, SortKey: key - headStart + 1}
-		if guaranteed && started+1000 <= max(ps.Quota.Headroom(tenant), 1000) {
-			own.Class = queue.Guaranteed
-			if ps.Quota.Headroom(tenant) < 1000 {
-				own = ps.RankRoundedUp(&joined, tenant, queue.Item{SortKey: key + 1})
-			}
-		}
-		if own.Before(rank) {
+		if ownRank().Before(rank) {
 			break
 		}
 		ahead++
@@ -61,7 +56,7 @@ func (es *Estimator) StartOfNewTask(t *state.Task, position int) StartEstimate {
 	}
 	task := queuedTask{
 		task:            t,
-		subQueueRequest: &subQueueRequest{milli: 1000, models: es.Cluster.CandidateModels(p.Name, t.Request())},
+		subQueueRequest: &subQueueRequest{milli: es.MinMilli(t), models: es.Cluster.CandidateModels(p.Name, t.Request())},
 		latestOn:        func(group int) latestStart { return latest[group] },
 	}
 	sim.queue = slices.Insert(sim.queue, position, task)

@@ -185,13 +185,13 @@ func (ps *PoolStore) backOfQueueKey(t *Task) work.Time {
 
 // headStart is the fair-share bonus that is subtracted from the sort keys of a tenant's tasks.
 func (ps *PoolStore) headStart(p *Pool, tenant string) work.Time {
-	_, headStart := ps.Standing(p, tenant, 0)
+	_, headStart := ps.standing(p, tenant, 0)
 	return headStart
 }
 
-// Standing returns a tenant's fair-share class and head start, as they would be if it held extraMilli more. What it
+// standing returns a tenant's fair-share class and head start, as they would be if it held extraMilli more. What it
 // holds counts at once. Past usage alone would leave a new sweep ahead of its colleagues for hours.
-func (ps *PoolStore) Standing(p *Pool, tenant string, extraMilli int) (class int, headStart work.Time) {
+func (ps *PoolStore) standing(p *Pool, tenant string, extraMilli int) (class int, headStart work.Time) {
 	used, entitled, effective := p.Shares.FairShare(ps.Now, tenant)
 	capacity, _, _ := ps.Cluster.Capacity(p.Name)
 	held := float64(p.Shares.HeldBy(tenant)+extraMilli) / float64(max(capacity, 1))
@@ -208,30 +208,42 @@ func (ps *PoolStore) Rank(p *Pool) func(*queue.SubQueue, queue.Item) queue.Rank 
 	return ps.RankAssuming(p, nil)
 }
 
-// RankAssuming is like rank, but as if each tenant held as much more as extraMilli says.
+// RankAssuming is like Rank, but as if each tenant held as much more as extraMilli says.
 func (ps *PoolStore) RankAssuming(p *Pool, extraMilli map[string]int) func(*queue.SubQueue, queue.Item) queue.Rank {
+	return ps.rank(ps.Tasks, p, extraMilli)
+}
+
+// RankIfQueued is RankAssuming for one task that has not been submitted. The result follows later changes of extraMilli.
+func (ps *PoolStore) RankIfQueued(t *Task, extraMilli map[string]int) func() queue.Rank {
+	rank := ps.rank(taskIndex{t.ID: t}, t.Pool, extraMilli)
+	subQueue, item := &queue.SubQueue{SubQueueKey: ps.SubQueueKeyOf(t)}, queue.Item{ID: t.ID, SortKey: ps.SortKeyOf(t)}
+	return func() queue.Rank { return rank(subQueue, item) }
+}
+
+// rank takes an index and not a task, because most ranks need no look-up.
+func (ps *PoolStore) rank(tasks taskIndex, p *Pool, extraMilli map[string]int) func(*queue.SubQueue, queue.Item) queue.Rank {
 	return func(subQueue *queue.SubQueue, item queue.Item) queue.Rank {
 		extra := extraMilli[subQueue.Tenant]
-		class, headStart := ps.Standing(p, subQueue.Tenant, extra)
-		if class == queue.BelowShare && ps.exceedsShare(p, subQueue, extra) && ps.Now < ps.Tasks[item.ID].DemotionEnd() {
+		class, headStart := ps.standing(p, subQueue.Tenant, extra)
+		if class == queue.BelowShare && ps.exceedsShare(p, subQueue, extra) && ps.Now < tasks[item.ID].DemotionEnd() {
 			class = queue.ExceedsShare
 		}
 		r := queue.Rank{Class: class, SortKey: item.SortKey - headStart, ID: item.ID}
 		switch {
 		case subQueue.NegatedWokenTaskID < 0:
 			r.Class = queue.Woken
-		case p.Floor != nil && ps.inheritsGPUs(ps.Tasks[item.ID]):
+		case p.Floor != nil && ps.inheritsGPUs(tasks[item.ID]):
 			r.Class, r.SortKey = queue.Guaranteed, math.MinInt64
-		case p.Floor != nil && ps.WithinFloor(ps.Tasks[item.ID]):
+		case p.Floor != nil && ps.WithinFloor(tasks[item.ID]):
 			r.Class = queue.Guaranteed
-		case ps.Quota.Claimable(subQueue.Tenant) > 0 && ps.WithinGuaranteeAfter(ps.Tasks[item.ID], extra):
-			if ps.ClaimIsRoundedUp(ps.Tasks[item.ID]) {
-				return ps.RankRoundedUp(p, subQueue.Tenant, item)
+		case ps.Quota.Claimable(subQueue.Tenant) > 0 && ps.WithinGuaranteeAfter(tasks[item.ID], extra):
+			if ps.ClaimIsRoundedUp(tasks[item.ID]) {
+				return ps.rankRoundedUp(p, subQueue.Tenant, item)
 			}
 			r.Class = queue.Guaranteed
-		case p.Floor != nil && ps.AboveFloor(ps.Tasks[item.ID]):
+		case p.Floor != nil && ps.AboveFloor(tasks[item.ID]):
 			r.Class = queue.AboveFloor
-		case subQueue.Priority == work.High && ps.Tasks[item.ID].HasRestrictedPriority():
+		case subQueue.Priority == work.High && tasks[item.ID].HasRestrictedPriority():
 			r.Class = queue.RestrictedHigh
 		}
 		return r
@@ -246,7 +258,7 @@ func (ps *PoolStore) exceedsShare(p *Pool, subQueue *queue.SubQueue, extraMilli 
 	if beyondOneGPU <= 0 {
 		return false
 	}
-	class, _ := ps.Standing(p, subQueue.Tenant, extraMilli+beyondOneGPU)
+	class, _ := ps.standing(p, subQueue.Tenant, extraMilli+beyondOneGPU)
 	return class == queue.AboveShare
 }
 

@@ -28,8 +28,8 @@ func (ps *PoolStore) ProtectedFrom(t *Task, tenant string) int {
 	return ps.Quota.Protected(tenant, t.Tenant(), ps.ClaimIsRoundedUp(t))
 }
 
-// RankRoundedUp is the rank of a task whose claim is rounded up.
-func (ps *PoolStore) RankRoundedUp(p *Pool, tenant string, item queue.Item) queue.Rank {
+// rankRoundedUp is the rank of a task whose claim is rounded up.
+func (ps *PoolStore) rankRoundedUp(p *Pool, tenant string, item queue.Item) queue.Rank {
 	used, entitled, _ := p.Shares.FairShare(ps.Now, tenant)
 	return queue.Rank{Class: queue.RoundedUp, SortKey: item.SortKey - queue.StrictHeadStart(used, entitled), ID: item.ID}
 }
