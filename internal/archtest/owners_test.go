@@ -19,7 +19,7 @@ func isEnginePackage(pkg string) bool {
 }
 
 // sharedState are the engine's types that several components can reach.
-var sharedState = []string{"Task", "Pool", "TaskStore", "LeaseStore", "PoolStore", "PassTriggers"}
+var sharedState = []string{"Task", "Lease", "Part", "Pool", "Env", "TaskStore", "LeaseStore", "PoolStore", "PassTriggers"}
 
 // checkOwners requires that each field of the engine's shared state is assigned by the methods of
 // one type (ADR 22). The compiler cannot, as the fields are exported for others to read.
@@ -87,7 +87,8 @@ func checkScheduleOwners(t *tree) (found []violation) {
 	return found
 }
 
-// addFields registers the fields of a struct, and those of the structs that it embeds by value.
+// addFields registers the fields of a struct, and those of the structs that it embeds by value. An embedded struct of
+// another package counts as one field, since its own fields are also those of plain values, such as a proposed work.Part.
 func addFields(writers map[*types.Var]map[string]bool, t types.Type) {
 	s, ok := t.Underlying().(*types.Struct)
 	if !ok {
@@ -96,12 +97,34 @@ func addFields(writers map[*types.Var]map[string]bool, t types.Type) {
 	for field := range s.Fields() {
 		switch _, isFunc := field.Type().(*types.Signature); {
 		case isFunc: // It is wiring, not state.
-		case !field.Embedded():
+		case !field.Embedded() || isForeignValue(field):
 			writers[field] = map[string]bool{}
 		case field.Name() != "taskCaches": // Any component may reset a cache.
 			addFields(writers, field.Type())
 		}
 	}
+}
+
+func isForeignValue(field *types.Var) bool {
+	named, ok := field.Type().(*types.Named)
+	return ok && named.Obj().Pkg() != field.Pkg()
+}
+
+// embeddedOnTheWay lists the embedded fields through which a selector reaches a promoted field.
+func embeddedOnTheWay(selection *types.Selection) (fields []*types.Var) {
+	if selection == nil {
+		return nil
+	}
+	owner, indexes := selection.Recv(), selection.Index()
+	for _, i := range indexes[:len(indexes)-1] {
+		if pointer, ok := owner.Underlying().(*types.Pointer); ok {
+			owner = pointer.Elem()
+		}
+		field := owner.Underlying().(*types.Struct).Field(i)
+		fields = append(fields, field)
+		owner = field.Type()
+	}
+	return fields
 }
 
 // assignedFields lists the fields that a function assigns, whole or in part, except in local copies.
@@ -123,6 +146,7 @@ func assignedFields(info *types.Info, fn *ast.FuncDecl) (fields []*types.Var) {
 			if field, ok := info.Uses[x.Sel].(*types.Var); ok {
 				fields = append(fields, field)
 			}
+			fields = append(fields, embeddedOnTheWay(info.Selections[x])...)
 			if byValue {
 				target(x.X)
 			}

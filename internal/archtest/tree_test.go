@@ -138,7 +138,12 @@ func (t *tree) check(p *pkg) *checked {
 	if done := t.typed[p.path]; done != nil {
 		return done
 	}
-	info := &types.Info{Types: map[ast.Expr]types.TypeAndValue{}, Uses: map[*ast.Ident]types.Object{}, Defs: map[*ast.Ident]types.Object{}}
+	info := &types.Info{
+		Types:      map[ast.Expr]types.TypeAndValue{},
+		Uses:       map[*ast.Ident]types.Object{},
+		Defs:       map[*ast.Ident]types.Object{},
+		Selections: map[*ast.SelectorExpr]*types.Selection{},
+	}
 	t.typed[p.path] = &checked{info: info} // for now: an import cycle ends here
 	var files []*ast.File
 	for _, f := range p.product() {

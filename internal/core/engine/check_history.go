@@ -61,7 +61,7 @@ func (h *HistoryChecker) Add(e *Engine, facts []Fact) error {
 			return err
 		}
 	}
-	h.replica.env.Now = e.env.Now
+	h.replica.stores.RestoreClock(e.env.Now, h.replica.env.Clock) // Time passes without a fact, but the clock must be replayed.
 	return nil
 }
 
@@ -99,7 +99,7 @@ func (h *HistoryChecker) checkFact(now work.Time, f Fact) error {
 	case Faulted:
 		return h.checkFaultIsNew(f)
 	case ReservationSet:
-		h.replica.env.Now = max(h.replica.env.Now, now)
+		h.replica.stores.AdvanceTo(now)
 		return cmp.Or(h.checkPreemptor(f), h.checkVictims(f))
 	case LeaseClosing, Suspended:
 		return h.checkPreemptorStillWaits(f)

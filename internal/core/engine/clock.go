@@ -34,7 +34,7 @@ func (e *Engine) Clock() Clock { return e.env.Clock }
 
 // setClock runs before any timer fires.
 func (e *Engine) setClock(now work.Time, ev SetClock) {
-	e.env.Now = max(e.env.Now, now.Add(-ev.Step))
+	e.stores.AdvanceTo(now.Add(-ev.Step))
 	e.step.Emit(ev.ClockSet)
 	if ev.WasSlewed {
 		e.migrateSlewedTimes(ev.Step)

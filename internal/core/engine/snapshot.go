@@ -104,9 +104,8 @@ func restore(cfg Config, s state.Snapshot) (e *Engine, err error) {
 	if e.predictor.Forecast, err = forecast.Restore(cfg.Forecast, s.Forecast); err != nil {
 		return nil, fmt.Errorf("the snapshot is not usable: %w", err)
 	}
-	e.env.Now, e.env.Clock = s.Now, s.Clock
-	// Deadlines are not enforced for a grace period after a restart. The first Step sets the real end of that period.
-	e.env.RecoveryGraceEnd = state.Never
+	e.stores.RestoreClock(s.Now, s.Clock)
+	e.suspendDeadlines()
 	for _, m := range s.Models {
 		if err := m.Validate(); err != nil { // an invalid model could make its placement tables huge
 			return nil, fmt.Errorf("the snapshot is not usable: %w", err)

@@ -44,7 +44,7 @@ func (e *ExternalLeases) leaseHolder(id work.TaskID, epoch uint32) (*state.Task,
 
 // Renew extends a lease, and records the load that its holder reports.
 func (e *ExternalLeases) Renew(r Renew) error {
-	e.recordStopNotice(r)
+	e.lifecycle.NoteStopRequest(r.Task, r.Epoch)
 	t, err := e.leaseHolder(r.Task, r.Epoch)
 	if err != nil {
 		return err
@@ -66,21 +66,13 @@ func (e *ExternalLeases) Renew(r Renew) error {
 	if l.ReleaseRequested {
 		return work.Conflictf("lease %d cannot be renewed: %s", l.Task, t.Reason.Msg)
 	}
-	l.RenewedAt = e.Now // The timer is not moved: expire sets it again when it fires.
+	e.lifecycle.Renew(l) // The timer is not moved: expire sets it again when it fires.
 	return nil
-}
-
-// recordStopNotice records whether the reply to this renewal tells the task's process to stop, which it does if the
-// lease is closing or a restart is planned. If so, a later exit with code 0 does not mean that its work is done.
-func (e *ExternalLeases) recordStopNotice(r Renew) {
-	if t := e.Tasks[r.Task]; t != nil && t.CurrentLease != nil && t.CurrentLease.MatchesEpoch(r.Epoch) {
-		t.CurrentLease.Notice.StopRequestedInRenewal = t.CurrentLease.Closing || t.PlannedRestart != nil
-	}
 }
 
 // Extend restarts a lease's TTL.
 func (e *ExternalLeases) Extend(l *state.Lease) {
-	l.RenewedAt = e.Now
+	e.lifecycle.Renew(l)
 	e.Timers.Add(l.ExpiresAt(), timer.Lease, l.Owner(0))
 }
 

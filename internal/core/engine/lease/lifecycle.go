@@ -88,9 +88,12 @@ func (lc *Lifecycle) advance(l *state.Lease) {
 	lc.Emit(state.StateChanged{Task: t.ID, State: work.StateRunning, Reason: runningReason(l.Since.Sub(t.QueuedAt), lc.Now.Sub(l.Since))})
 	if t.Spec.IsExternalLease() {
 		lc.Emit(state.Renewed{Task: t.ID, Epoch: l.Epoch, Expires: lc.Now.Add(t.Spec.LeaseTTL)})
-		l.RenewedAt = lc.Now
+		lc.Renew(l)
 	}
 }
+
+// Renew restarts the TTL of an external client's lease. It is not journaled, and moves no timer.
+func (lc *Lifecycle) Renew(l *state.Lease) { l.RenewedAt = lc.Now }
 
 // Close stops a lease's members and frees its slices. Once all members have stopped, the task enters nextState.
 func (lc *Lifecycle) Close(l *state.Lease, nextState work.State, reason work.Reason) {

@@ -139,10 +139,8 @@ func (sr *SiteReports) ProcessExited(ev ProcessExited) {
 	ev.Exit.BeforeStopSignal = false // it is not journaled
 	sr.memberEnded(l, ev.Owner.Member, ev.Exit)
 	if l.Closing {
-		// A program may exit with code 0 in response to the stop signal, without having finished its work. Clearing
-		// ClosedWithoutSignalAt records that a member may have received the signal, so code 0 does not prove success.
 		if !beforeStopSignal {
-			l.Notice.ClosedWithoutSignalAt = 0
+			sr.lifecycle.assumeSignalled(l)
 		}
 		sr.lifecycle.finishClose(l)
 		return
@@ -249,16 +247,6 @@ func (sr *SiteReports) requeueAfterStopNotice(t *state.Task) {
 	}
 	sr.lifecycle.Close(t.CurrentLease, work.Queued, work.Preempted.Reasonf(
 		"it stopped for a planned restart that is no longer needed, and is requeued"))
-}
-
-// AssumeStopSignalsSent is called when this server takes over. The previous server may have signalled the leases that
-// are already closing, so exit code 0 no longer proves that their work is done.
-func (sr *SiteReports) AssumeStopSignalsSent() {
-	for _, l := range sr.leases.ByKey { // map order is irrelevant: the iterations are independent
-		if l.Notice.ClosedWithoutSignalAt < sr.Now {
-			l.Notice.ClosedWithoutSignalAt = 0
-		}
-	}
 }
 
 // FreeDone makes the GPUs of a part available again.

@@ -53,6 +53,12 @@ func (c Clock) TimeSince(age time.Duration, now work.Time) time.Duration {
 	return max(age, 0)
 }
 
+// AdvanceTo moves the engine's time forward to now, unless it is later already.
+func (s *Stores) AdvanceTo(now work.Time) { s.Env.Now = max(s.Env.Now, now) }
+
+// RestoreClock sets the engine's time and clock to those of another copy of the state.
+func (s *Stores) RestoreClock(now work.Time, c Clock) { s.Env.Now, s.Env.Clock = now, c }
+
 // ApplyClockSet steps the engine's time, and shifts the times of all stores.
 func (s *Stores) ApplyClockSet(f ClockSet) {
 	en := s.Env

@@ -28,8 +28,8 @@ import (
 //   - A move is parking, waking, resizing or migrating a task.
 type Env struct {
 	Cfg          Config
-	Now          work.Time
-	Clock        Clock
+	Now          work.Time          // maintained by Stores
+	Clock        Clock              // maintained by Stores
 	Cluster      *placement.Cluster // inventory maintains its hardware, LeaseStore its allocations
 	Tasks        taskIndex          // maintained by TaskStore
 	Arrays       arrayIndex         // maintained by TaskStore

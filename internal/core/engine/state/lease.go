@@ -86,11 +86,13 @@ type Lease struct {
 	ResumedFromEpoch uint32      `json:"runs,omitempty"`       // for a woken task, the epoch at which its processes started; otherwise 0
 	KeepsLentGPUs    bool        `json:"guaranteed,omitempty"` // it has a parked task's GPUs by right, so that task cannot take them back
 	Claim            ParkedClaim `json:"claim,omitzero"`       // only while it is parked
-	RenewedAt        work.Time   `json:"-"`                    // the last renewal by its external client; not stored
-	SignalledAt      work.Time   `json:"-"`                    // when its program was told to stop; not stored
-	Notice           stopNotice  `json:"-"`
 	OwningTask       *Task       `json:"-"`
 	Older            *Lease      `json:"-"` // the task's previous lease, while that still holds resources
+
+	// No fact records these, so lease.Lifecycle owns them, and a restart of the server forgets them.
+	RenewedAt   work.Time  `json:"-"` // the last renewal by its external client
+	SignalledAt work.Time  `json:"-"` // when its program was told to stop
+	Notice      stopNotice `json:"-"`
 }
 
 // stopNotice tracks whether a lease's processes knew that they had to stop, which decides whether exit code 0 means
@@ -103,25 +105,6 @@ type stopNotice struct {
 	// StopRequestedInRenewal is set while the last renewal told the program that it must stop. It may then
 	// exit with 0 without having received a signal.
 	StopRequestedInRenewal bool
-}
-
-// newLease returns a lease with empty parts. The common case of a single part needs only one heap allocation.
-func newLease(parts int) *Lease {
-	if parts == 1 {
-		x := &struct {
-			lease Lease
-			part  Part
-			parts [1]*Part
-		}{}
-		x.parts[0] = &x.part
-		x.lease.Parts = x.parts[:]
-		return &x.lease
-	}
-	l := &Lease{Parts: make([]*Part, parts)}
-	for i := range l.Parts {
-		l.Parts[i] = &Part{}
-	}
-	return l
 }
 
 func (l *Lease) String() string { return fmt.Sprintf("lease %d.%d", l.Task, l.Epoch) }
@@ -209,16 +192,6 @@ func (l *Lease) AllIn(phase Phase) bool {
 // never parked.
 func (l *Lease) Phase() Phase { return l.Parts[0].Phase }
 
-// startIfReady moves all parts to starting once all are ready: a gang starts whole or not at all.
-func (l *Lease) startIfReady() {
-	if l.OwningTask.Spec.IsExternalLease() || l.Closing || !l.AllIn(PhaseReady) {
-		return
-	}
-	for _, p := range l.Parts {
-		p.Phase = PhaseStarting
-	}
-}
-
 // Waking reports whether a woken task has GPUs again but does not run yet.
 func (l *Lease) Waking() bool {
 	return l.ResumedFromEpoch != 0 &&
@@ -260,12 +233,6 @@ func (l *Lease) Finished() (work.Reason, bool) {
 // HeldBeforeParking reports whether the part had a slice of GPU g when it was parked.
 func (p *Part) HeldBeforeParking(g int) bool {
 	return slices.ContainsFunc(p.ParkedSlices, func(s work.Slice) bool { return s.GPU == g })
-}
-
-func (p *Part) clearRetries() {
-	p.FailedCommands = 0
-	p.RetryAt = 0
-	p.LastError = ""
 }
 
 // Enforcement is the weakest isolation among the part's slices.

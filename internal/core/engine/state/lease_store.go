@@ -50,7 +50,7 @@ func (ls *LeaseStore) Apply(f Fact) {
 			p.Phase = PhaseResuming
 			ls.deadlines.setAllocationTimer(l)
 		}
-		l.startIfReady()
+		ls.startIfReady(l)
 	case Started:
 		_, p := ls.MustPart(f.Owner)
 		p.Phase = PhaseRunning
@@ -66,7 +66,7 @@ func (ls *LeaseStore) Apply(f Fact) {
 		}
 		p.Exit = ls.internExit(f.Exit)
 		p.Phase = PhaseEnded
-		p.clearRetries()
+		ls.clearRetries(p)
 		if l.Exit == nil || l.Exit.OK() { // the first failure decides, or else the last exit
 			l.Exit = p.Exit
 		}
@@ -100,7 +100,7 @@ func (ls *LeaseStore) Apply(f Fact) {
 
 func (ls *LeaseStore) applyPlaced(f Placed) {
 	t := ls.Tasks[f.Task]
-	l := newLease(len(f.Parts))
+	l := ls.newLease(len(f.Parts))
 	l.Task = t.ID
 	l.Epoch = f.Epoch
 	l.Since = ls.Now
@@ -158,8 +158,37 @@ func (ls *LeaseStore) applyPlaced(f Placed) {
 		t.Pool.Departures.add(ls.Now)
 	}
 
-	l.startIfReady()
+	ls.startIfReady(l)
 	ls.deadlines.setAllocationTimer(l)
+}
+
+// newLease returns a lease with empty parts. The common case of a single part needs only one heap allocation.
+func (*LeaseStore) newLease(parts int) *Lease {
+	if parts == 1 {
+		x := &struct {
+			lease Lease
+			part  Part
+			parts [1]*Part
+		}{}
+		x.parts[0] = &x.part
+		x.lease.Parts = x.parts[:]
+		return &x.lease
+	}
+	l := &Lease{Parts: make([]*Part, parts)}
+	for i := range l.Parts {
+		l.Parts[i] = &Part{}
+	}
+	return l
+}
+
+// startIfReady moves all parts to starting once all are ready: a gang starts whole or not at all.
+func (*LeaseStore) startIfReady(l *Lease) {
+	if l.OwningTask.Spec.IsExternalLease() || l.Closing || !l.AllIn(PhaseReady) {
+		return
+	}
+	for _, p := range l.Parts {
+		p.Phase = PhaseStarting
+	}
 }
 
 func (ls *LeaseStore) applyClosing(f LeaseClosing) {
@@ -182,7 +211,7 @@ func (ls *LeaseStore) applyClosing(f LeaseClosing) {
 			}
 		case PhaseStarting, PhaseRunning, PhaseSuspending, PhaseVacating, PhaseParked, PhaseResuming:
 			p.Phase = PhaseStopping
-			p.clearRetries()
+			ls.clearRetries(p)
 		}
 	}
 }
@@ -231,6 +260,12 @@ func (ls *LeaseStore) scheduleRetry(f ProcessStateUnknown) {
 	p.RetryAt = f.RetryAt
 	p.LastError = f.Err
 	ls.Timers.Add(f.RetryAt, timer.Retry, f.Owner)
+}
+
+func (*LeaseStore) clearRetries(p *Part) {
+	p.FailedCommands = 0
+	p.RetryAt = 0
+	p.LastError = ""
 }
 
 // internExit avoids an allocation for the usual, successful exit.

@@ -100,7 +100,7 @@ func (ls *LeaseStore) applyParked(l *Lease, p *Part) {
 		p.ParkedSlices = t.OriginalSlices
 	}
 
-	p.clearRetries()
+	ls.clearRetries(p)
 	if ls.HostAt(p.Host).Info.MemMiB > 0 { // The host reports its memory, which now holds the GPU memory too.
 		p.MemMiB += p.ParkedMemMiB
 	}
