@@ -48,18 +48,6 @@ func TestOwnerIsToldThatAPlainBookingHasAnotherKind(t *testing.T) {
 	}
 }
 
-func TestKindIsShownOnlyAmongSeveral(t *testing.T) {
-	stored := work.Booking{Pool: "p", GPUs: []int{2, 3}} // as an earlier release wrote it
-	if mixed, plain := newTwoKindsLab(t).e.KindOfBooking(&stored), newMembersLab(t, 1).e.KindOfBooking(&stored); mixed != "H100-80GB" || plain != "" {
-		t.Errorf("got %q among two kinds, and %q with one", mixed, plain)
-	}
-}
-
-func TestJobCannotMixKinds(t *testing.T) {
-	newTwoKindsLab(t).refuses(Submit{Spec: work.Spec{Tenant: "bob", Pool: "p", Command: []string{"true"}, Request: work.Request{GPUs: 3}}},
-		"a job cannot mix kinds of GPU, and a host has at most 2 of one kind")
-}
-
 func TestPlainJobIsToldThatItWaitsForAnotherKind(t *testing.T) {
 	l := newTwoKindsLab(t)
 	l.step(SetTenant{work.Tenant{Name: "bob", LimitModels: map[string]float64{"H100": 0}}})

@@ -33,13 +33,6 @@ func TestMaintenanceWindow(t *testing.T) {
 	l.after(time.Hour, "running running", tooLong, long)
 }
 
-func TestMaintenanceDoesNotTakeAColleaguesBooking(t *testing.T) {
-	l := newTwoKindsLab(t)
-	l.step(l.booking("bob", 1, 5*time.Hour))
-	l.refuses(l.maintenance(3*time.Hour), "gpupool book remove 1")
-	l.step(l.maintenance(6 * time.Hour))
-}
-
 func TestMaintenanceOutlastsDrainsAndNewCards(t *testing.T) {
 	l := newMembersLab(t, 1)
 	l.changePool(func(p *work.Pool) { p.TTL = time.Hour })

@@ -20,6 +20,6 @@
 //   - book: GPUs that are promised for a later time.
 //   - control: the requests of users and admins.
 //
-// Callers import none of them: aliases.go has the types that they need. The tests that step a whole engine are
+// Callers import none of them: aliases.go has the types that they need. The tests that need a whole engine are
 // here, and their prefixes name their subjects.
 package engine

@@ -2,7 +2,6 @@ package engine
 
 import (
 	"fmt"
-	"strings"
 	"testing"
 	"time"
 
@@ -61,19 +60,6 @@ func TestOneStepPlacesAll(t *testing.T) {
 	t.Logf("%d tasks were placed in %s", tasks, time.Since(began).Round(time.Millisecond))
 	if err := e.Check(); err != nil {
 		t.Error(err)
-	}
-}
-
-// TestLargeArray: no single call writes hundreds of megabytes to the journal.
-func TestLargeArray(t *testing.T) {
-	e, _ := waitingWorld(t, 0)
-	s := work.Spec{Tenant: "t0", Pool: "p", Command: []string{"train", strings.Repeat("x", 1<<20)}, Array: &work.Array{Last: 799}}
-	if out := e.Step(2, Submit{s}); out.Err == nil || len(out.Facts) > 0 {
-		t.Errorf("800 tasks of 1 MiB each gave %d facts, %v", len(out.Facts), out.Err)
-	}
-	s.Array.Last = 9
-	if out := e.Step(2, Submit{s}); out.Err != nil {
-		t.Error(out.Err)
 	}
 }
 

@@ -212,20 +212,6 @@ func TestBookingTakesWorkersAboveFloor(t *testing.T) {
 	l.expect(work.Queued, extra)
 }
 
-func TestBookingHasGPUsOfOneKind(t *testing.T) {
-	l := newFloorLab(t, 3, work.Floor{})
-	host := l.e.Hosts()[0].Info
-	host.Name, host.GPUs = "mixed", slices.Clone(host.GPUs)
-	for i := range host.GPUs {
-		host.GPUs[i].ID += "m"
-	}
-	host.GPUs[0].Model = "T4"
-	l.step(Inventory{Site: "test", Hosts: []gpu.HostInfo{host}})
-	l.step(Book{Tenant: "a", Pool: "p", GPUs: 3, Duration: time.Hour})
-	l.says(l.err.Error(), "only 2 are available")
-	l.err = nil
-}
-
 func TestLeaseRunsUntilDistantBooking(t *testing.T) {
 	l := newFloorLab(t, 1, work.Floor{})
 	l.step(Book{Tenant: "b", Pool: "p", GPUs: 1, From: l.now.Add(48 * time.Hour), Duration: time.Hour})

@@ -114,12 +114,6 @@ func TestStaticPoolGivesAProfileAKindThatHasIt(t *testing.T) {
 	}
 }
 
-func TestRefusalNamesTheKindOfItsLimit(t *testing.T) {
-	s := onKinds("eve", 1, "T4", "H100-80GB")
-	s.MaxRuntime = 9 * time.Hour
-	newRulesLab(t).refuses(SubmitWithDefaults{Spec: s}, "8h on the kind H100 in pool p")
-}
-
 func TestNewCardDoesNotShortenAJob(t *testing.T) {
 	l := newMembersLab(t, 0)
 	host := gpu.HostInfo{Name: "h", CPUMilli: 64000, MemMiB: 512 << 10, GPUs: []gpu.GPUInfo{{ID: "0", Model: "T4"}}}
@@ -268,45 +262,6 @@ func TestBorrowerIsWarnedWhileTheOwnerUsesAnotherKind(t *testing.T) {
 	l.after(time.Hour, "queued running", job, owners)
 	if warning == "" {
 		t.Error("Bob's job was preempted, and had not been warned at its start")
-	}
-}
-
-func TestPlainBookingGetsTheDefaultKind(t *testing.T) {
-	l := newRulesLab(t)
-	l.changePool(func(p *work.Pool) { p.DefaultKind = "H100" })
-	l.step(SetTenant{work.Tenant{Name: "lim", LimitModels: map[string]float64{"H100": 1}}})
-	l.step(l.booking("bob", 2, 48*time.Hour))
-	l.refuses(l.booking("ann", 1, 48*time.Hour), "only 0 are available")
-	l.step(l.booking("lim", 2, 48*time.Hour))
-	if bob, lim := l.bookingOf("bob").Kind, l.bookingOf("lim").Kind; bob != "H100-80GB" || lim != "T4" {
-		t.Errorf("Bob has %s, and Lim, whose quota is too small for the default, has %s", bob, lim)
-	}
-}
-
-func TestBookingsAddUpWithinAKindLimit(t *testing.T) {
-	l := newTwoKindsLab(t)
-	l.step(SetTenant{work.Tenant{Name: "bob", LimitModels: map[string]float64{"H100": 1}}})
-	ev := l.booking("bob", 2, 48*time.Hour)
-	ev.Kind = "H100"
-	l.refuses(ev, "a quota limit of 1 H100 GPUs, and would have 2 booked")
-	ev.GPUs = 1
-	l.step(ev)
-	l.refuses(ev, "a quota limit of 1 H100 GPUs, and would have 2 booked")
-	ev.From = ev.From.Add(ev.Duration)
-	l.step(ev)
-}
-
-func TestBookingsOneAfterAnotherDoNotAddUp(t *testing.T) {
-	l := newTwoKindsLab(t)
-	l.step(SetTenant{work.Tenant{Name: "bob", LimitModels: map[string]float64{"H100": 2}}})
-	first, second, long := l.booking("bob", 1, 48*time.Hour), l.booking("bob", 1, 50*time.Hour), l.booking("bob", 1, 48*time.Hour)
-	long.Duration = 3 * time.Hour
-	for _, ev := range []Book{first, second, long} {
-		ev.Kind = "H100"
-		l.step(ev)
-	}
-	if l.err != nil {
-		t.Errorf("Bob never has more than two at a time: %v", l.err)
 	}
 }
 

@@ -1,15 +1,13 @@
-package engine
+package state
 
 import (
 	"reflect"
 	"testing"
-
-	"github.com/gpupool/gpupool/internal/core/engine/state"
 )
 
 // The engine's packages share fields by exporting them. Without a tag, such a field would enter the snapshots or the journal.
 func TestEachExportedFieldSaysWhetherItIsStored(t *testing.T) {
-	snapshot := reflect.TypeFor[state.Snapshot]()
+	snapshot := reflect.TypeFor[Snapshot]()
 	var check func(reflect.Type)
 	check = func(typ reflect.Type) {
 		switch kind := typ.Kind(); {
@@ -27,7 +25,7 @@ func TestEachExportedFieldSaysWhetherItIsStored(t *testing.T) {
 		}
 	}
 	check(snapshot)
-	for _, fact := range state.FactTypes {
+	for _, fact := range FactTypes {
 		check(fact)
 	}
 }

@@ -1,11 +1,10 @@
-package engine
+package state
 
 import (
 	"slices"
 	"testing"
 	"time"
 
-	"github.com/gpupool/gpupool/internal/core/engine/state"
 	"github.com/gpupool/gpupool/internal/core/gpu"
 	"github.com/gpupool/gpupool/internal/core/work"
 )
@@ -20,7 +19,7 @@ func TestTimeSlicedInstances(t *testing.T) {
 		t.Fatal("no layout")
 	}
 	cut[0].TimeSlicedReplica = true
-	p := &state.Pool{Prepartitioned: cut}
+	p := &Pool{Prepartitioned: cut}
 	for isolation, want := range map[work.Isolation]bool{work.IsolationDefault: true, work.IsolationAny: true, work.IsolationMIG: false} {
 		r := p.OnPrepartitioned(work.Request{Profile: "1g.10gb", Isolation: isolation})
 		if served := len(r.Models) == 1 && len(r.FractionalFits(cut[0])) == 1; served != want {
@@ -30,7 +29,7 @@ func TestTimeSlicedInstances(t *testing.T) {
 }
 
 func TestClassDoesNotEscapeTimeLimit(t *testing.T) {
-	p := &state.Pool{Pool: work.Pool{TimeLimits: []work.TimeLimit{
+	p := &Pool{Pool: work.Pool{TimeLimits: []work.TimeLimit{
 		{Tenants: []string{"staff"}},
 		{Class: work.Interactive, MaxIdle: 2 * time.Hour},
 		{Tenants: []string{"students"}, MaxRun: 8 * time.Hour},
