@@ -5,6 +5,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/core/engine/filter"
 	"github.com/gpupool/gpupool/internal/core/engine/state"
+	"github.com/gpupool/gpupool/internal/core/queue"
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
@@ -27,11 +28,12 @@ func AheadOfNewTask(ps *state.PoolStore, t *state.Task) (ahead int) {
 	submitted.Pool = &joined
 	submitted.EligibleSince = ps.Now
 	submitted.Prediction = ps.Predictor.Forecast.Predict(state.ForecastJob(&work.Spec{Tenant: t.Tenant(), Request: work.Request{GPUs: 1}}, 0))
+	submitted.SubQueueKey = ps.SubQueueKeyOf(&submitted)
+	submitted.Item = queue.Item{ID: t.ID, SortKey: ps.SortKeyOf(&submitted)}
 
 	order := NewExpectedOrder(ps, &joined)
-	ownRank := ps.RankIfQueued(&submitted, order.startedMilli)
 	for _, rank := range order.all() {
-		if ownRank().Before(rank) {
+		if ps.RankOf(&submitted, order.startedMilli[t.Tenant()]).Before(rank) {
 			break
 		}
 		ahead++

@@ -55,7 +55,7 @@ func (o ExpectedOrder) WithReservations() iter.Seq2[*state.Task, queue.Rank] {
 			for len(pending) > 0 && (slices.Contains(pending, own) || !ps.MayTakeReservationOf(t, pending[0])) {
 				owner := ps.Tasks[pending[0].Task]
 				pending = pending[1:]
-				if !yield(owner, ps.Rank(o.pool)(o.pool.Queue.SubQueue(owner.SubQueueKey), owner.Item)) {
+				if !yield(owner, ps.RankOf(owner, 0)) {
 					return
 				}
 			}

@@ -210,49 +210,47 @@ func (ps *PoolStore) Rank(p *Pool) func(*queue.SubQueue, queue.Item) queue.Rank 
 
 // RankAssuming is like Rank, but as if each tenant held as much more as extraMilli says.
 func (ps *PoolStore) RankAssuming(p *Pool, extraMilli map[string]int) func(*queue.SubQueue, queue.Item) queue.Rank {
-	return ps.rank(ps.Tasks, p, extraMilli)
+	return func(subQueue *queue.SubQueue, item queue.Item) queue.Rank {
+		return ps.rank(ps.Tasks, p, &subQueue.SubQueueKey, item, extraMilli[subQueue.Tenant])
+	}
 }
 
-// RankIfQueued is RankAssuming for one task that has not been submitted. The result follows later changes of extraMilli.
-func (ps *PoolStore) RankIfQueued(t *Task, extraMilli map[string]int) func() queue.Rank {
-	rank := ps.rank(taskIndex{t.ID: t}, t.Pool, extraMilli)
-	subQueue, item := &queue.SubQueue{SubQueueKey: ps.SubQueueKeyOf(t)}, queue.Item{ID: t.ID, SortKey: ps.SortKeyOf(t)}
-	return func() queue.Rank { return rank(subQueue, item) }
+// RankOf is the rank of one task, as if its tenant held extraMilli more. The task need not have been submitted, but it
+// must have its SubQueueKey and Item.
+func (ps *PoolStore) RankOf(t *Task, extraMilli int) queue.Rank {
+	return ps.rank(taskIndex{t.ID: t}, t.Pool, &t.SubQueueKey, t.Item, extraMilli)
 }
 
 // rank takes an index and not a task, because most ranks need no look-up.
-func (ps *PoolStore) rank(tasks taskIndex, p *Pool, extraMilli map[string]int) func(*queue.SubQueue, queue.Item) queue.Rank {
-	return func(subQueue *queue.SubQueue, item queue.Item) queue.Rank {
-		extra := extraMilli[subQueue.Tenant]
-		class, headStart := ps.standing(p, subQueue.Tenant, extra)
-		if class == queue.BelowShare && ps.exceedsShare(p, subQueue, extra) && ps.Now < tasks[item.ID].DemotionEnd() {
-			class = queue.ExceedsShare
-		}
-		r := queue.Rank{Class: class, SortKey: item.SortKey - headStart, ID: item.ID}
-		switch {
-		case subQueue.NegatedWokenTaskID < 0:
-			r.Class = queue.Woken
-		case p.Floor != nil && ps.inheritsGPUs(tasks[item.ID]):
-			r.Class, r.SortKey = queue.Guaranteed, math.MinInt64
-		case p.Floor != nil && ps.WithinFloor(tasks[item.ID]):
-			r.Class = queue.Guaranteed
-		case ps.Quota.Claimable(subQueue.Tenant) > 0 && ps.WithinGuaranteeAfter(tasks[item.ID], extra):
-			if ps.ClaimIsRoundedUp(tasks[item.ID]) {
-				return ps.rankRoundedUp(p, subQueue.Tenant, item)
-			}
-			r.Class = queue.Guaranteed
-		case p.Floor != nil && ps.AboveFloor(tasks[item.ID]):
-			r.Class = queue.AboveFloor
-		case subQueue.Priority == work.High && tasks[item.ID].HasRestrictedPriority():
-			r.Class = queue.RestrictedHigh
-		}
-		return r
+func (ps *PoolStore) rank(tasks taskIndex, p *Pool, subQueue *queue.SubQueueKey, item queue.Item, extraMilli int) queue.Rank {
+	class, headStart := ps.standing(p, subQueue.Tenant, extraMilli)
+	if class == queue.BelowShare && ps.exceedsShare(p, subQueue, extraMilli) && ps.Now < tasks[item.ID].DemotionEnd() {
+		class = queue.ExceedsShare
 	}
+	switch {
+	case subQueue.NegatedWokenTaskID < 0:
+		class = queue.Woken
+	case p.Floor != nil && ps.inheritsGPUs(tasks[item.ID]):
+		return queue.Rank{Class: queue.Guaranteed, SortKey: math.MinInt64, ID: item.ID}
+	case p.Floor != nil && ps.WithinFloor(tasks[item.ID]):
+		class = queue.Guaranteed
+	case ps.Quota.Claimable(subQueue.Tenant) > 0 && ps.WithinGuaranteeAfter(tasks[item.ID], extraMilli):
+		class = queue.Guaranteed
+		if ps.ClaimIsRoundedUp(tasks[item.ID]) {
+			used, entitled, _ := p.Shares.FairShare(ps.Now, subQueue.Tenant)
+			class, headStart = queue.RoundedUp, queue.StrictHeadStart(used, entitled)
+		}
+	case p.Floor != nil && ps.AboveFloor(tasks[item.ID]):
+		class = queue.AboveFloor
+	case subQueue.Priority == work.High && tasks[item.ID].HasRestrictedPriority():
+		class = queue.RestrictedHigh
+	}
+	return queue.Rank{Class: class, SortKey: item.SortKey - headStart, ID: item.ID}
 }
 
 // exceedsShare reports whether a sub-queue's task is too wide for what is left of its tenant's fair share. That share is
 // rounded up to whole GPUs, so one GPU always fits.
-func (ps *PoolStore) exceedsShare(p *Pool, subQueue *queue.SubQueue, extraMilli int) bool {
+func (ps *PoolStore) exceedsShare(p *Pool, subQueue *queue.SubQueueKey, extraMilli int) bool {
 	r := subQueue.Request
 	beyondOneGPU := r.Members*(1000*r.GPUs+r.Milli+r.QuotaOnlyMilli) - 1000
 	if beyondOneGPU <= 0 {
@@ -286,10 +284,7 @@ func (t *Task) HasRestrictedPriority() bool {
 }
 
 // RanksBefore reports whether one task of a pool's queue is ahead of another.
-func (ps *PoolStore) RanksBefore(t, o *Task) bool {
-	rank := ps.Rank(t.Pool)
-	return rank(t.Pool.Queue.SubQueue(t.SubQueueKey), t.Item).Before(rank(t.Pool.Queue.SubQueue(o.SubQueueKey), o.Item))
-}
+func (ps *PoolStore) RanksBefore(t, o *Task) bool { return ps.RankOf(t, 0).Before(ps.RankOf(o, 0)) }
 
 // MayTakeReservationOf reports whether t may take the GPUs of r, another task's backfill reservation. Ranking higher is
 // not enough: a sweep's rank rises as its task ends, so it would take each GPU straight back.

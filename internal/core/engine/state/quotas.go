@@ -2,7 +2,6 @@ package state
 
 import (
 	"github.com/gpupool/gpupool/internal/core/engine/quota"
-	"github.com/gpupool/gpupool/internal/core/queue"
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
@@ -26,12 +25,6 @@ func (ps *PoolStore) ClaimIsRoundedUp(t *Task) bool {
 // ProtectedFrom is how much of a tenant's usage t may not take by its guaranteed quota, in thousandths of a GPU.
 func (ps *PoolStore) ProtectedFrom(t *Task, tenant string) int {
 	return ps.Quota.Protected(tenant, t.Tenant(), ps.ClaimIsRoundedUp(t))
-}
-
-// rankRoundedUp is the rank of a task whose claim is rounded up.
-func (ps *PoolStore) rankRoundedUp(p *Pool, tenant string, item queue.Item) queue.Rank {
-	used, entitled, _ := p.Shares.FairShare(ps.Now, tenant)
-	return queue.Rank{Class: queue.RoundedUp, SortKey: item.SortKey - queue.StrictHeadStart(used, entitled), ID: item.ID}
 }
 
 // DemandOf is the minimum that starting t adds to its tenant's usage. A parked task adds only GPUs, since it kept its
