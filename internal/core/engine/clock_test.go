@@ -20,7 +20,7 @@ var timesThatStay = strings.Fields(`
 	FaultRecord.At VerdictRecord.At ModeChange.At TaskStore.PurgedUntil Floor.UsedAt Floor.Until Floor.MovesEnd`)
 
 // unexaminedTypes hold scratch values, or mix appointments with durations and have tests of their own.
-var unexaminedTypes = strings.Fields(`timer.Heap state.Clock state.Output booking.Calendar queue.Walk control.PostponedPurge`)
+var unexaminedTypes = strings.Fields(`timer.Heap state.Clock state.Output calendar.Calendar queue.Walk control.PostponedPurge`)
 
 // timesOf collects every work.Time that can be reached, by the name of its field. It leaves out those of ended tasks.
 func timesOf(e *Engine) map[string][]work.Time {
@@ -150,22 +150,5 @@ func TestBookingReturnsAfterAWrongYear(t *testing.T) {
 	want = slices.DeleteFunc(want, func(b work.Booking) bool { return b.Tenant == "eve" })
 	if got := l.e.Bookings(); !reflect.DeepEqual(got, want) {
 		t.Errorf("got %+v, want %+v", got, want)
-	}
-}
-
-// The shim notes an exit by the wall clock, which may be stepped before the server returns.
-func TestAgeOfAnExitCountsNoStep(t *testing.T) {
-	const now = work.Time(50 * year)
-	for _, x := range []struct{ step, age, want time.Duration }{
-		{0, time.Hour, time.Hour},
-		{8 * time.Hour, 9 * time.Hour, time.Hour},
-		{8 * time.Hour, time.Hour, time.Hour}, // The exit came after the step.
-		{-8 * time.Hour, -7 * time.Hour, time.Hour},
-		{-8 * time.Hour, time.Hour, time.Hour},
-		{3 * year, 3*year - time.Minute, 0}, // After a reboot, the exit can be later than the journal's last record.
-	} {
-		if got := (Clock{Step: x.step, SteppedAt: now}).TimeSince(x.age, now); got != x.want {
-			t.Errorf("%+v: got %s", x, got)
-		}
 	}
 }

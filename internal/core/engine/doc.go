@@ -11,7 +11,7 @@
 // done in these packages, each of which imports only some of those before it (ADR 22):
 //
 //   - state: tasks, leases and pools, which only facts change.
-//   - place: which GPUs a task may have now.
+//   - filter: which GPUs a task may have now.
 //   - lease: starting and stopping what a task holds, and the sites' reports of that and of the hardware.
 //   - preempt: who must make room for a task, and how.
 //   - explain: why a task waits, until when, and what would start it.
@@ -20,6 +20,6 @@
 //   - book: GPUs that are promised for a later time.
 //   - control: the requests of users and admins.
 //
-// Callers import none of them: aliases.go has the types that they need. The tests that step a whole engine are
+// Callers import none of them: aliases.go has the types that they need. The tests that need a whole engine are
 // here, and their prefixes name their subjects.
 package engine

@@ -4,7 +4,7 @@ import (
 	"iter"
 	"slices"
 
-	"github.com/gpupool/gpupool/internal/core/engine/place"
+	"github.com/gpupool/gpupool/internal/core/engine/filter"
 	"github.com/gpupool/gpupool/internal/core/engine/state"
 	"github.com/gpupool/gpupool/internal/core/queue"
 	"github.com/gpupool/gpupool/internal/core/work"
@@ -55,7 +55,7 @@ func (o ExpectedOrder) WithReservations() iter.Seq2[*state.Task, queue.Rank] {
 			for len(pending) > 0 && (slices.Contains(pending, own) || !ps.MayTakeReservationOf(t, pending[0])) {
 				owner := ps.Tasks[pending[0].Task]
 				pending = pending[1:]
-				if !yield(owner, ps.Rank(o.pool)(o.pool.Queue.SubQueue(owner.SubQueueKey), owner.Item)) {
+				if !yield(owner, ps.RankOf(owner, 0)) {
 					return
 				}
 			}
@@ -106,7 +106,7 @@ func (ex *Explainer) describeDemotion(t *state.Task, rank queue.Rank) string {
 		return ""
 	}
 	return "it needs more than is left of your fair share, so tasks that fit in theirs rank higher, until " +
-		place.TruncateToMinute(t.DemotionEnd()).Text() + " at the latest"
+		filter.TruncateToMinute(t.DemotionEnd()).Text() + " at the latest"
 }
 
 // whyAhead names what puts other before t.

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/gpupool/gpupool/internal/core/engine/booking"
+	"github.com/gpupool/gpupool/internal/core/engine/calendar"
 	"github.com/gpupool/gpupool/internal/core/engine/state"
 	"github.com/gpupool/gpupool/internal/core/recall"
 	"github.com/gpupool/gpupool/internal/core/work"
@@ -21,7 +21,7 @@ import (
 // Only tasks with one member are parked or resized in place, which is why those actions address member 0.
 type Lifecycle struct {
 	*state.Step
-	bookings   *booking.Calendar
+	bookings   *calendar.Calendar
 	pools      *state.PoolStore
 	Quarantine *Quarantine
 }
@@ -88,9 +88,12 @@ func (lc *Lifecycle) advance(l *state.Lease) {
 	lc.Emit(state.StateChanged{Task: t.ID, State: work.StateRunning, Reason: runningReason(l.Since.Sub(t.QueuedAt), lc.Now.Sub(l.Since))})
 	if t.Spec.IsExternalLease() {
 		lc.Emit(state.Renewed{Task: t.ID, Epoch: l.Epoch, Expires: lc.Now.Add(t.Spec.LeaseTTL)})
-		l.RenewedAt = lc.Now
+		lc.Renew(l)
 	}
 }
+
+// Renew restarts the TTL of an external client's lease. It is not journaled, and moves no timer.
+func (lc *Lifecycle) Renew(l *state.Lease) { l.RenewedAt = lc.Now }
 
 // Close stops a lease's members and frees its slices. Once all members have stopped, the task enters nextState.
 func (lc *Lifecycle) Close(l *state.Lease, nextState work.State, reason work.Reason) {
@@ -426,14 +429,14 @@ func (lc *Lifecycle) ReleaseStillNeeded(l *state.Lease) bool {
 
 // mustVacate reports whether a GPU of the lease is being drained or is booked by another tenant now.
 func (lc *Lifecycle) mustVacate(l *state.Lease) bool {
-	return lc.OnDrainingGPU(l) || slices.ContainsFunc(lc.bookings.All(), func(b *booking.Entry) bool {
+	return lc.OnDrainingGPU(l) || slices.ContainsFunc(lc.bookings.All(), func(b *calendar.Entry) bool {
 		return lc.Now >= b.From && slices.Contains(lc.ConflictingLeases(b), l)
 	})
 }
 
 // ConflictingLeases lists the preemptible leases of other tenants on a booking's GPUs.
 // Any external lease counts, because it can only have started there subject to the booking; see DistantBooking.
-func (lc *Lifecycle) ConflictingLeases(b *booking.Entry) (out []*state.Lease) {
+func (lc *Lifecycle) ConflictingLeases(b *calendar.Entry) (out []*state.Lease) {
 	for _, n := range lc.bookings.GPUs(b) {
 		for _, l := range lc.LeasesOnGPU(n) {
 			if l.Tenant() != b.Tenant && !l.Closing && !l.OwningTask.Spec.NoPreempt && !slices.Contains(out, l) {
