@@ -25,7 +25,7 @@ func (a *app) modelUsage() *cobra.Command {
 		Short: "Show requests and tokens by key, tenant or model",
 		Args:  cobra.NoArgs,
 		Long: `Shows the totals of all requests so far, also those of revoked keys and removed models.
-With --since or --until it shows a period of the last 25 months, and counts refused requests too.
+With --since or --until it shows a period of the last 25 months. Refused requests are not counted.
 A period is exact while the request log covers it. Before that, it is rounded to days in UTC.
 The table and the JSON show cached prompt tokens if an engine has reported any.
 The format may be csv too, whose columns depend only on --by.`,

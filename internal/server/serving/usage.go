@@ -54,6 +54,9 @@ func (u *usage) add(c openai.Caller, x openai.Usage) {
 	if x.Selector != "" {
 		u.choices.add(x)
 	}
+	if delta.Failed > delta.Judged { // A restart has refused it, and it counts when it comes again.
+		return
+	}
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	u.count(x.Model, apitype.KeyUsage{ModelUsage: delta, Key: c.Key, KeyName: c.KeyName})

@@ -14,6 +14,7 @@ import (
 	"github.com/gpupool/gpupool/internal/server/datadir"
 	"github.com/gpupool/gpupool/internal/server/modelhistory"
 	"github.com/gpupool/gpupool/internal/server/tokentotals"
+	"github.com/gpupool/gpupool/internal/site/unittest"
 )
 
 // tokenTable holds the prompt, output and cached tokens of each tenant, key and model.
@@ -172,4 +173,22 @@ func (h *usageHistory) check(after string) {
 		must(h.t, err)
 		compare("all days", rows, h.days)
 	}
+}
+
+func TestPeriodCountsRequestsLikeAllTime(t *testing.T) {
+	h := &usageHistory{t: t, options: host(t), dir: t.TempDir()}
+	h.start(true)
+	defer h.stop(h.leader)
+	for _, u := range []openai.Usage{
+		{}, {Error: "unavailable"}, {Error: "context_length_exceeded"}, {Error: "unavailable", Disconnected: true, OutputTokens: 7},
+	} {
+		u.Model, u.Began = "m", time.Now()
+		h.leader.recordRequest(openai.Caller{}, u)
+		h.leader.Gateway.Refused(openai.Caller{}, openai.Usage{Model: "m", Began: u.Began, Error: "rate_limited"})
+	}
+	days, _, err := h.leader.History.Totals.Sum(t.Context(), tokentotals.Period{})
+	must(t, err)
+	want := []apitype.KeyUsage{{Model: "m", Requests: 4, Failed: 1, Answer: 7, Judged: 2, Good: 1}}
+	unittest.Equal(t, "all days", days, want)
+	unittest.Equal(t, "all time", h.leader.UsageByKey(), want)
 }

@@ -126,6 +126,9 @@ type table map[[3]string]*apitype.KeyUsage
 func rowID(u apitype.KeyUsage) [3]string { return [3]string{u.Tenant, u.Key, u.Model} }
 
 func (t table) add(u apitype.KeyUsage) {
+	if u.Requests == 0 { // A refusal gets no row, since a client can ask for any name.
+		return
+	}
 	sum := t[rowID(u)]
 	if sum == nil {
 		t[rowID(u)] = new(u)

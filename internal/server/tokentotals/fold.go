@@ -18,12 +18,6 @@ import (
 	"github.com/gpupool/gpupool/internal/server/datadir"
 )
 
-// A refused request can name any model. Once a key has this many rows in a day, its further names share one.
-const (
-	maxRowsOfKey = 100
-	otherModels  = "(other)"
-)
-
 // folder changes the files. It exists while the directory's lock is held.
 type folder struct {
 	dir      string
@@ -58,34 +52,18 @@ func (ix *index) scan(s audit.Segment, from, to int64, visit func(entry) error) 
 	return from, nil
 }
 
-func usageOf(r apitype.ModelRequest) apitype.KeyUsage {
-	u := apitype.ModelUsage{Tenant: r.Tenant, Requests: 1, Prompt: int64(r.Prompt), Cached: int64(r.Cached), Answer: int64(r.Answer)}
-	if r.Status != "ok" && r.Status != "left" && !r.Mistake { // As in the totals of all time, which only lack the refusals.
-		u.Failed = 1
-	}
-	if r.Verdict != "" {
-		u.Judged = 1
-	}
-	if r.Verdict == "good" {
-		u.Good = 1
-	}
-	return apitype.KeyUsage{ModelUsage: u, Key: r.Key, KeyName: r.KeyName, Model: r.Model}
-}
-
 // openDay is a day that is being added to.
 type openDay struct {
 	*day
-	sums      table
-	rowsOfKey map[string]int
+	sums table
 }
 
 func emptyDay() *day { return &day{Sources: map[string]extent{}} }
 
 func (d *day) open() *openDay {
-	o := &openDay{d, table{}, map[string]int{}}
+	o := &openDay{d, table{}}
 	for _, u := range d.rows {
 		o.sums.add(u)
-		o.rowsOfKey[u.Key]++
 	}
 	return o
 }
@@ -103,14 +81,6 @@ func (d *openDay) add(segment string, e entry) {
 	source.include(e.at)
 	d.Sources[segment] = source
 	d.include(e.at)
-
-	if d.sums[rowID(e.KeyUsage)] == nil {
-		d.rowsOfKey[e.Key]++
-		refused := e.Failed > 0 && e.Judged+e.Prompt == 0
-		if refused && d.rowsOfKey[e.Key] > maxRowsOfKey {
-			e.Model = otherModels
-		}
-	}
 	d.sums.add(e.KeyUsage)
 }
 
@@ -176,7 +146,8 @@ func (f *folder) fold(s audit.Segment, end int64) (err error) {
 		days[date].add(s.ID, e)
 		folded.include(e.at)
 		f.ix.Span.include(e.at)
-		f.ix.Folded.add(e.ModelUsage)
+		f.ix.Folded.Requests++
+		f.ix.Folded.Tokens += e.Prompt + e.Answer
 		return nil
 	})
 	if err := cmp.Or(err, s.Sync()); err != nil {

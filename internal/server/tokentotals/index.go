@@ -36,8 +36,8 @@ type index struct {
 	RotatedUntil time.Time `json:"rotated_until,omitzero"` // the last folded request that has left the log
 	Term         uint64    `json:"term,omitempty"`         // the last in which a server of this directory led
 	BackedUp     time.Time `json:"backed_up,omitzero"`     // set from a restore until the next start
-	Folded       volume    `json:"folded"`
-	Missing      *volume   `json:"missing,omitempty"` // of the usage of all time, at the last start
+	Folded       volume    `json:"folded"`                 // with refusals, since logs before 0.12.0 do not tell them from mistakes
+	Missing      *volume   `json:"missing,omitempty"`      // of the usage of all time, at the last start
 
 	stored        []byte
 	tenantCreated func(name string) time.Time // see Totals.TenantCreated

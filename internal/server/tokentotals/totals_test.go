@@ -205,14 +205,14 @@ func TestNewTenantInheritsNothing(t *testing.T) {
 	}
 }
 
-func TestInventedModelsAreBounded(t *testing.T) {
+func TestRefusalsGetNoRows(t *testing.T) {
 	f := newFixture(t)
-	for i := range 3 * maxRowsOfKey {
-		f.requests.Add(apitype.ModelRequest{At: april, Model: fmt.Sprint(i), Status: "not_found"})
+	f.add(april, 0)
+	for i := range 300 {
+		f.requests.Add(apitype.ModelRequest{At: april.Add(time.Duration(i) * time.Minute), Model: fmt.Sprint(i), Status: "not_found"})
 	}
-	if rows, _, _ := f.Sum(t.Context(), Period{}); len(rows) != maxRowsOfKey+1 || rows[0].Failed != 2*maxRowsOfKey {
-		t.Errorf("got %d rows, the first %+v", len(rows), rows[0])
-	}
+	f.wantExact(april, april.Add(oneDay))
+	f.wantExact(april, april.Add(time.Hour))
 }
 
 func FuzzDay(f *testing.F) {

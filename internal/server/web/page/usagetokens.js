@@ -7,7 +7,7 @@ import { dayMs } from './plot.js';
 import { legend, tenantName } from './widgets.js';
 import { num } from './words.js';
 
-const counters = { prompt_tokens: 'Tokens in', completion_tokens: 'Tokens out', requests: 'Requests', failed: 'Failed or refused', cached_tokens: 'Cached in' };
+const counters = { prompt_tokens: 'Tokens in', completion_tokens: 'Tokens out', requests: 'Requests', failed: 'Failed', cached_tokens: 'Cached in' };
 const keyFields = ['tenant', 'key', 'key_name'];
 const tokensOf = (row) => row.prompt_tokens + row.completion_tokens;
 
