@@ -25,11 +25,10 @@ func (s *Server) lead(ctx context.Context, l *loop.Loop) error {
 		j = nil
 	}
 	models := s.modelGateway(l)
-	models.History.Totals.Begin(models.TotalUsage(), s.term())
+	models.History.Totals.Begin(s.term())
 	go models.History.Totals.Run(ctx)
 	flush := func() {
-		models.FlushUsage()
-		models.History.Save(s.opts.Log)
+		models.Save()
 		s.keyUse.Save()
 	}
 	if err := backup.Serve(ctx, s.opts.Config.Server.Data, j, flush); err != nil {

@@ -197,7 +197,7 @@ func (s *modelAPI) usageIn(ctx context.Context, q PeriodQuery) (rows []apitype.K
 		return nil, "", err
 	}
 	if q == (PeriodQuery{}) {
-		return s.Models.UsageByKey(), joinNotes(s.otherServersNote("totals", p), s.Models.History.Totals.AllTimeLacks()), nil
+		return s.Models.Usage().ByKey(), joinNotes(s.otherServersNote("totals", p), s.Models.History.Totals.AllTimeLacks()), nil
 	}
 	if err := s.Models.Requests.Flush(ctx); err != nil {
 		return nil, "", work.Unavailablef("%s", err)

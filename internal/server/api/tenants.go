@@ -154,7 +154,6 @@ func (s *tenantAPI) deleteTenant(ctx context.Context, in *NamePath) (*struct{}, 
 		return nil, err
 	}
 	s.Models.ForgetTenant(in.Name)
-	s.Models.History.Totals.ForgetTenant(in.Name)
 	return nil, errors.Join(s.clearName(in.Name, time.Now()), s.endSessionsOf(ctx, in.Name))
 }
 

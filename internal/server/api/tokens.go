@@ -190,7 +190,7 @@ func (s *tokenAPI) prune(ctx context.Context, now work.Time) error {
 		return err
 	}
 	authState := s.Loop.Auth()
-	s.Models.MergeRevokedUsage(func(key string) bool {
+	s.Models.Usage().MergeRevoked(func(key string) bool {
 		id, err := hex.DecodeString(key) // Keys that are not token IDs identify users.
 		return err == nil && len(id) == idBytes && !authState.Tokens.Has(key)
 	})

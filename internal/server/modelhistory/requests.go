@@ -31,10 +31,9 @@ func OpenLog(dataDir string, log *slog.Logger) (*audit.Log, error) {
 // History holds recent requests, engine spans and a ledger of daily totals, such as GPU hours. It is safe for
 // concurrent use.
 type History struct {
-	Totals *tokentotals.Totals // of the request log
+	Totals *tokentotals.Totals // also writes the request log
 
-	requests *audit.Log // may be nil
-	sample   Sampler
+	sample Sampler
 
 	mu          sync.Mutex
 	recent      []apitype.ModelRequest
@@ -58,7 +57,6 @@ type History struct {
 func New(requests *audit.Log, sample Sampler) *History {
 	return &History{
 		Totals:      tokentotals.New(requests),
-		requests:    requests,
 		sample:      sample,
 		spans:       map[string][]*span{},
 		phases:      map[engineID]explainedPhase{},
@@ -97,9 +95,7 @@ func (h *History) Add(c openai.Caller, u openai.Usage, base string) {
 	h.recent = appendBounded(h.recent, r, maxRecent)
 	h.mu.Unlock()
 
-	if h.requests != nil {
-		h.requests.Add(r)
-	}
+	h.Totals.Add(r)
 }
 
 // AddRefusal logs a request that was turned away before it was queued.
@@ -112,8 +108,8 @@ func (h *History) AddRefusal(c openai.Caller, u openai.Usage) {
 	h.refusals[c.Key]++
 	isLogged := h.refusals[c.Key] <= maxRefusals
 	h.mu.Unlock()
-	if isLogged && h.requests != nil {
-		h.requests.Add(entryOf(c, u, now))
+	if isLogged {
+		h.Totals.Add(entryOf(c, u, now))
 	}
 }
 

@@ -115,9 +115,9 @@ func (h *History) Run(ctx context.Context, demands func() map[string]schedule.St
 	}
 }
 
-// Save writes the file and the daily totals, if anything has changed. Requests do not wait for the disk.
+// Save writes the file and the usage totals, if anything has changed. Requests do not wait for the disk.
 func (h *History) Save(log *slog.Logger) {
-	h.Totals.Fold()
+	h.Totals.Save()
 	h.mu.Lock()
 	data, err := json.Marshal(h.ledger)
 	file, changed := h.file, h.ledger.changed

@@ -13,7 +13,9 @@ import (
 
 // recordRequest counts and logs a request that has ended.
 func (s *Serving) recordRequest(c openai.Caller, u openai.Usage) {
-	s.usage.add(c, u)
+	if u.Selector != "" {
+		s.choices.add(u)
+	}
 	// The history also needs the model whose engines served the request. For a LoRA adapter, that is its base model.
 	base := u.Model
 	if m := s.endpoint.Catalogue().Find(base, ""); m != nil {

@@ -65,7 +65,7 @@ func (s *Serving) readPastOutput(ctx context.Context, model string, tailLines in
 // logEnds returns where the workers' logs end now, if they may have lines of a removed model of this name. The lines carry
 // no time by which to tell them from a new model's.
 func (s *Serving) logEnds(ctx context.Context, model string) (ends []catalog.LogOffset) {
-	if !s.History.WasRemoved(model, "") && s.requests(model+" (removed)") == 0 { // Only the usage outlives a restart.
+	if !s.History.WasRemoved(model, "") && s.Usage().Requests(model+" (removed)") == 0 { // Only the usage outlives a restart.
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, logEndsTimeout)

@@ -131,8 +131,8 @@ func (s *Serving) pastCallers(model string, c openai.Caller) (all []openai.Calle
 		if def.Name != model && def.Base != model {
 			continue
 		}
-		for _, past := range s.usage.callers(def.Name) {
-			past.TenantCreated = c.TenantCreated // A removed tenant's rows were renamed.
+		for _, row := range s.Usage().Senders(def.Name) {
+			past := openai.Caller{Tenant: row.Tenant, Key: row.Key, TenantCreated: c.TenantCreated} // A removed tenant's rows were renamed.
 			if past.Tenant != c.Tenant {
 				past.TenantCreated = s.Loop.Auth().Tenants[past.Tenant].Created
 			}

@@ -78,7 +78,7 @@ func TestLaunchFollowsTheTenants(t *testing.T) {
 		served := func(s *Serving) *resolvedModel { return s.resolver.propose(nil, s.store.all()).models["m"] }
 		id := endpoint.ParseLaunch(served(s).Launch).ID
 		for name := range strings.FieldsSeq(c.before) {
-			s.usage.add(callers[name], openai.Usage{Model: "m", Tenant: callers[name].Tenant, PromptTokens: 9})
+			s.recordRequest(callers[name], openai.Usage{Model: "m", Tenant: callers[name].Tenant, PromptTokens: 9})
 		}
 		for step := range strings.FieldsSeq(c.steps) {
 			if tenant, narrows := strings.CutPrefix(step, "for="); narrows {

@@ -24,6 +24,7 @@ import (
 	"github.com/gpupool/gpupool/internal/server/audit"
 	"github.com/gpupool/gpupool/internal/server/loop"
 	"github.com/gpupool/gpupool/internal/server/modelhistory"
+	"github.com/gpupool/gpupool/internal/server/tokentotals"
 	"github.com/gpupool/gpupool/internal/site"
 )
 
@@ -65,7 +66,7 @@ type Options struct {
 // endpoint manages the workers and engines that answer them.
 type Serving struct {
 	Options
-	*usage
+	choices  *choiceCounts
 	Gateway  *openai.Gateway
 	History  *modelhistory.History
 	endpoint *endpoint.Endpoint
@@ -98,7 +99,7 @@ func New(o Options) *Serving {
 	s := &Serving{
 		Options: o,
 		pool:    newPool(o),
-		usage:   readUsage(o.UsageFile, o.Log),
+		choices: &choiceCounts{},
 		ownUser: ownUser(),
 		reload:  make(chan struct{}, 1),
 		ready:   make(chan struct{}),
@@ -107,6 +108,7 @@ func New(o Options) *Serving {
 	s.contextPlans.byPool = map[string]contextPlan{}
 	s.connectParts()
 	s.History = modelhistory.New(o.Requests, s.sampleGPUs)
+	s.History.Totals.AllTime = tokentotals.ReadAllTime(o.UsageFile, o.Log)
 	s.History.Totals.TenantCreated = func(name string) time.Time { return o.Loop.Auth().Tenants[name].Created.Std() }
 	s.endpoint = endpoint.New(endpoint.Options{
 		Pool:            promptPool{s.pool, answers},
@@ -139,14 +141,14 @@ func New(o Options) *Serving {
 func (s *Serving) connectParts() {
 	o, keys := &s.Options, newKeyCipher(s.Machine.DataDir, s.Log)
 	semaphore := func() chan struct{} { return make(chan struct{}, maxPreparations) }
-	// Succeed replaces s.usage, so the parts must not hold it.
 	s.store = &store{Options: o, keys: keys, logEnds: s.logEnds, onDelete: func(model string, tenants []string) {
-		s.usage.archiveModel(model)
+		s.choices.forgetModel(model)
+		s.Usage().ForgetModel(model)
 		s.History.NoteRemoval(model, tenants)
 	}}
 	s.resolver = &resolver{
 		Options: o, pool: s.pool, keys: keys, files: newFileReader(s.requestSync),
-		pastRequests:  func(model string) int64 { return s.usage.requests(model) },
+		pastRequests:  func(model string) int64 { return s.Usage().Requests(model) },
 		captureSlots:  semaphore(),
 		memoryUpdates: make(chan memoryUpdate, 256),
 		resolved:      map[string]*cacheEntry{},
@@ -177,8 +179,8 @@ func (s *Serving) Reload(ctx context.Context, file ConfigFile) (changed, removed
 // Succeed continues the usage totals of this server's previous gateway, whose last requests may still be open. Call it
 // before s is used.
 func (s *Serving) Succeed(previous *Serving) {
-	s.usage = previous.usage
-	s.usage.refresh()
+	s.choices = previous.choices
+	s.History.Totals.Succeed(previous.History.Totals)
 }
 
 // Run serves until ctx ends. Workers and their engines keep running afterwards.
@@ -202,12 +204,10 @@ func (s *Serving) Run(ctx context.Context) {
 	wg.Go(func() { s.publishDeclared(ctx) })
 	wg.Go(func() { s.pool.followSelectors(ctx, s.endpoint, s.requestSync) })
 	wg.Go(func() {
-		for refresh := time.Tick(flushDelay); ; {
+		for {
 			select {
 			case <-ctx.Done():
 				return
-			case <-refresh:
-				s.usage.refresh()
 			case update := <-s.resolver.memoryUpdates:
 				s.storeLearned(update)
 			}
@@ -242,16 +242,13 @@ func (s *Serving) AwaitReady(ctx context.Context) {
 }
 
 // Save stores the usage totals and the GPU hours.
-func (s *Serving) Save() {
-	s.History.Save(s.Log)
-	s.usage.flush()
-}
+func (s *Serving) Save() { s.History.Save(s.Log) }
 
 // Close saves for the last time. Call it after the last request has ended.
 func (s *Serving) Close() {
 	s.Save()
 	s.Gateway.Flush()
-	s.usage.close()
+	s.Usage().Close()
 }
 
 // syncEndpoint passes the current models to the endpoint, if they have changed.

@@ -54,7 +54,7 @@ func (s *Serving) describeModels(tenant string, includeSpec bool, choose func([]
 		m.Fixed = def.FromConfig
 		m.Unlisted = def.Unlisted
 		m.ContextLength = def.ContextLength
-		m.Usage = s.usage.forModel(def.Name, tenant)
+		m.Usage = s.Usage().OfModel(def.Name, tenant)
 		if served := s.endpoint.Catalogue().Find(def.Name, ""); served != nil && !def.IsSelector() {
 			m.Kind, m.ContextLength = served.ListedKind, served.ListedContext
 			if m.State == string(phase.Cold) {

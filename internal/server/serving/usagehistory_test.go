@@ -88,7 +88,7 @@ func (h *usageHistory) start(hasLog bool) {
 	}
 	h.leader = New(o)
 	if hasLog {
-		h.leader.History.Totals.Begin(h.leader.TotalUsage(), 0)
+		h.leader.History.Totals.Begin(0)
 	}
 	h.check("a start")
 }
@@ -148,7 +148,6 @@ func (h *usageHistory) step() {
 	case "removed tenant":
 		if former.Requests != nil { // A server always has one, and the days need it to take a change.
 			former.ForgetTenant("ann")
-			former.History.Totals.ForgetTenant("ann")
 			time.Sleep(time.Until(former.History.Totals.RemovedAt("ann"))) // The removal is dated to the next millisecond.
 			h.allTime.remove(0, "ann")
 			h.days.remove(0, "ann")
@@ -167,7 +166,7 @@ func (h *usageHistory) check(after string) {
 			h.t.Fatalf("after %s, the tokens of %s are\n%v, want\n%v", after, what, got, want)
 		}
 	}
-	compare("all time", h.leader.UsageByKey(), h.allTime)
+	compare("all time", h.leader.Usage().ByKey(), h.allTime)
 	if h.leader.Requests != nil {
 		rows, _, err := h.leader.History.Totals.Sum(h.t.Context(), tokentotals.Period{})
 		must(h.t, err)
@@ -190,5 +189,5 @@ func TestPeriodCountsRequestsLikeAllTime(t *testing.T) {
 	must(t, err)
 	want := []apitype.KeyUsage{{Model: "m", Requests: 4, Failed: 1, Answer: 7, Judged: 2, Good: 1}}
 	unittest.Equal(t, "all days", days, want)
-	unittest.Equal(t, "all time", h.leader.UsageByKey(), want)
+	unittest.Equal(t, "all time", h.leader.Usage().ByKey(), want)
 }

@@ -1,10 +1,11 @@
-// Package tokentotals keeps daily totals of model requests and tokens, by tenant, key and model.
+// Package tokentotals counts model requests and tokens, by tenant, key and model. Each request enters by Totals.Add, and
+// usageOf alone says what it counts for. There are two sums: AllTime, and one for each day.
 //
-// The totals are folded from the request log in the background, so no request waits for them, and a kill loses nothing
+// The days are folded from the request log in the background, so no request waits for them, and a kill loses nothing
 // that was logged. Each UTC day has a file, which records the parts of the log that it contains. Folding a line again
 // therefore changes nothing, after a crash or a restore alike. An index records where to go on, and what is missing.
 //
-// No totals stay in memory, and servers that share a directory take turns by a lock. A query reads one file for each
+// No day stays in memory, and servers that share a directory take turns by a lock. A query reads one file for each
 // day, and the log only for a day that it covers in part.
 package tokentotals
 
@@ -33,10 +34,13 @@ const (
 	lockWait  = 2 * time.Second // Another server may hang with the lock.
 )
 
-// Totals are the daily totals of a data directory. They are safe for concurrent use.
+// Totals are the totals of a data directory. They are safe for concurrent use.
 type Totals struct {
 	// TenantCreated returns when the present tenant of a name was created, or the zero time. Set it before any other use.
 	TenantCreated func(name string) time.Time
+
+	// AllTime is not stored, unless it is replaced before any other use.
+	AllTime *AllTime
 
 	requests *audit.Log
 	dir      string
@@ -57,9 +61,9 @@ type start struct {
 	dropped gap              // the entries that an earlier server could not log
 }
 
-// New returns the totals that lie beside a request log. It reads nothing. Without a log, they stay empty.
+// New returns the totals that lie beside a request log. It reads nothing. Without a log, the days stay empty.
 func New(requests *audit.Log) *Totals {
-	t := &Totals{requests: requests, removed: map[string]time.Time{}}
+	t := &Totals{AllTime: ReadAllTime("", nil), requests: requests, removed: map[string]time.Time{}}
 	if requests != nil {
 		t.dir = filepath.Join(filepath.Dir(requests.Dir()), datadir.DailyUsage)
 		t.log = requests.Logger()
@@ -67,11 +71,19 @@ func New(requests *audit.Log) *Totals {
 	return t
 }
 
+// Succeed continues the sum of all time of an earlier term, whose last requests may still be open. Call it before t is used.
+func (t *Totals) Succeed(previous *Totals) {
+	t.AllTime = previous.AllTime
+	t.AllTime.refresh()
+}
+
 // Begin must be called before the server takes requests. The usage of all time shows whether requests left the log
 // before they were folded. term numbers the leaders of a shared journal, and is otherwise 0.
-func (t *Totals) Begin(allTime apitype.ModelUsage, term uint64) {
+func (t *Totals) Begin(term uint64) {
 	s := &start{at: time.Now(), term: term, sizes: map[string]int64{}}
-	s.allTime.add(allTime)
+	for _, u := range t.AllTime.ByKey() {
+		s.allTime.add(u.ModelUsage)
+	}
 	s.dropped.From, s.dropped.To = t.requests.Dropped()
 	segments, _ := t.requests.Segments() // The next update reports a log that cannot be read.
 	defer segments.Close()
@@ -81,9 +93,20 @@ func (t *Totals) Begin(allTime apitype.ModelUsage, term uint64) {
 	t.start.Store(s)
 }
 
-// Run folds the log until ctx ends.
+// Add counts and logs a request that has ended or was refused.
+func (t *Totals) Add(r apitype.ModelRequest) {
+	if u := usageOf(r); u.Requests > 0 {
+		t.AllTime.add(u)
+	}
+	if t.requests != nil {
+		t.requests.Add(r)
+	}
+}
+
+// Run folds the log, and takes in what other servers have counted, until ctx ends.
 func (t *Totals) Run(ctx context.Context) {
 	for tick := time.Tick(foldEvery); ctx.Err() == nil; {
+		t.AllTime.refresh()
 		t.Fold()
 		select {
 		case <-tick:
@@ -92,12 +115,19 @@ func (t *Totals) Run(ctx context.Context) {
 	}
 }
 
+// Save stores all that has been counted.
+func (t *Totals) Save() {
+	t.AllTime.flush()
+	t.Fold()
+}
+
 // Fold adds the log's new lines to the totals. A failure is logged, and the next call tries again.
 func (t *Totals) Fold() { _, _ = t.update(nil) }
 
 // ForgetTenant moves a removed tenant's usage to the name "TENANT (removed)", so that a new tenant of the same name
 // does not see it.
 func (t *Totals) ForgetTenant(name string) {
+	t.AllTime.forgetTenant(name)
 	t.mu.Lock()
 	t.removed[name] = time.Now().Truncate(time.Millisecond).Add(time.Millisecond) // The log has milliseconds.
 	t.mu.Unlock()
@@ -174,13 +204,17 @@ func (t *Totals) lock() (*os.File, error) {
 	if err := os.Mkdir(t.dir, 0o700); err != nil && !errors.Is(err, os.ErrExist) {
 		return nil, err
 	}
-	for end := time.Now().Add(lockWait); time.Now().Before(end); time.Sleep(10 * time.Millisecond) {
-		lock, err := fsutil.Lock(filepath.Join(t.dir, ".lock"), os.O_CREATE|os.O_RDWR, syscall.LOCK_EX|syscall.LOCK_NB)
+	return lockWithin(lockWait, filepath.Join(t.dir, ".lock"), os.O_CREATE|os.O_RDWR)
+}
+
+func lockWithin(wait time.Duration, file string, flag int) (*os.File, error) {
+	for end := time.Now().Add(wait); time.Now().Before(end); time.Sleep(10 * time.Millisecond) {
+		lock, err := fsutil.Lock(file, flag, syscall.LOCK_EX|syscall.LOCK_NB)
 		if !errors.Is(err, syscall.EWOULDBLOCK) {
 			return lock, err
 		}
 	}
-	return nil, fmt.Errorf("another server has held their lock for %s", lockWait)
+	return nil, fmt.Errorf("another server has held their lock for %s", wait)
 }
 
 // storedIndex reads the index without waiting for a fold.

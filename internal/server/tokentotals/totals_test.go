@@ -132,7 +132,8 @@ func TestUpgradeKnowsWhetherTheLogIsWhole(t *testing.T) {
 		for range 10 { // Refusals are not in the usage of all time, and must not hide what is lost.
 			f.requests.Add(apitype.ModelRequest{At: april.Add(oneDay), Status: "not_found"})
 		}
-		f.Begin(apitype.ModelUsage{Requests: 1 + lost/1000, Prompt: 5 + lost}, 0)
+		f.AllTime.add(apitype.KeyUsage{Requests: 1 + lost/1000, Prompt: 5 + lost})
+		f.Begin(0)
 		f.wantExact(april, april.Add(oneDay))
 		if _, notes := f.ask(time.Time{}, april.Add(oneDay)); (notes != "") != (lost > 0) {
 			t.Errorf("with %d tokens lost, the notes are %q", lost, notes)
@@ -145,14 +146,14 @@ func TestFailoverAndRestoreAreNamed(t *testing.T) {
 	f.add(april.Add(-oneDay), 0)
 	f.add(april, 0)
 	for term := range uint64(3) {
-		f.Begin(apitype.ModelUsage{}, term)
+		f.Begin(term)
 		f.wantExact(april, time.Now())
 	}
-	f.Begin(apitype.ModelUsage{}, 4)
+	f.Begin(4)
 	f.wantNote(april, time.Now(), "another server")
 	f.rotate(0)
 	must(t, MarkRestored(f.data, april.Add(oneDay)))
-	f.Begin(apitype.ModelUsage{}, 5)
+	f.Begin(5)
 	f.wantNote(april, time.Now(), "backup")
 	f.wantExact(time.Time{}, april)
 }
@@ -265,7 +266,7 @@ func TestLossIsReportedAfterARestart(t *testing.T) {
 		c.beforeRestart(f)
 		must(t, f.requests.Close())
 		f.open()
-		f.Begin(apitype.ModelUsage{}, 0)
+		f.Begin(0)
 		f.add(april, 2)
 		allTime := f.AllTimeLacks()
 		if exact, period := f.ask(april, time.Now().Add(time.Hour)); !exact || (period != "") != c.period || (allTime != "") != c.allTime {
