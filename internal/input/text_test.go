@@ -207,12 +207,18 @@ func TestSplitCommand(t *testing.T) {
 		"python3 train.py --lr=3":    {"python3", "train.py", "--lr=3"},
 		`sh -c 'echo $A | wc' ""`:    {"sh", "-c", "echo $A | wc", ""},
 		"a \\\n  b\\ c \"d\\\"\\n\"": {"a", "b c", `d"\n`},
+		"a\u00a0b\t'c\u00a0' \\$D":   {"a", "b", "c\u00a0", "$D"},
+		"a b\\\\\\\nc \"\\\\\\\n\"":  {"a", `b\c`, `\`},
+		"time ! a '*' \\{b,c} d~ e#": {"time", "!", "a", "*", "{b,c}", "d~", "e#"},
 	} {
 		if got, ok := splitCommand(line, false); !ok || !slices.Equal(got, want) {
 			t.Errorf("%q: got %q, %v, want %q", line, got, ok, want)
 		}
 	}
-	for _, line := range []string{"a | b", "a > f", "a $B", `a "$B"`, "a *.py", "a ~/f", "A=1 a", "a\nb", "a 'b", "a # b", strings.Repeat("$(", MaxFileBytes/2)} {
+	for _, line := range []string{
+		"a | b", "a > f", "a $B", `a "$B"`, "a *.py", "a ~/f", "A=1 a", "a\nb", "a 'b",
+		"a # b", "a {b,c}", "a $'b'", "a `b`", `a \`, "a '\x00'", "a '\r\n'", strings.Repeat("$(", MaxFileBytes/2),
+	} {
 		if got, ok := splitCommand(line, false); ok {
 			t.Errorf("%.60q needs a shell, and gives %q", line, got)
 		}
@@ -238,7 +244,7 @@ func FuzzSplitCommand(f *testing.F) {
 }
 
 func TestPortNeedsNoShell(t *testing.T) {
-	for line, want := range map[string]bool{"x --port $PORT": true, `x "--port=${PORT}"`: true, "x ${PORT}": true, "x $PORTS": false, "x $PORT $HOME": false} {
+	for line, want := range map[string]bool{"x --port $PORT": true, `x "--port=${PORT}"`: true, "x ${PORT}": true, "x $PORTS": false, "x ${PORT:-1}": false, "x $PORT $HOME": false} {
 		if got, ok := splitCommand(line, true); ok != want || ok && !slices.Equal(got, strings.Fields(strings.ReplaceAll(line, `"`, ""))) {
 			t.Errorf("%s: got %q and %v", line, got, ok)
 		}
