@@ -10,7 +10,7 @@ import (
 var layers = []string{"core", "client", "journal", "site", "models", "ray", "slurm", "server", "lab", "cli", "cmd"}
 
 // leaves belong to no layer. Any package outside the core may import them, unless its row is empty.
-var leaves = []string{"fsutil", "input", "lazyregexp", "secrets", "version"}
+var leaves = []string{"eventstream", "fsutil", "input", "lazyregexp", "secrets", "version"}
 
 // row narrows what the packages in and below a directory may import of this module. The longest row that names a
 // package applies. Directories are written without "internal/".
@@ -83,6 +83,7 @@ var table = []row{
 	{"cli/lab", "cli lab client core/gpu core/work deploy", "runs the simulators and benchmarks"},
 	{"cmd", "cmd cli lab slurm client server models site journal core deploy", "the only place that names concrete drivers and runners"},
 
+	{"eventstream", "", "a leaf"},
 	{"fsutil", "", "a leaf"},
 	{"input", "lazyregexp", "a leaf"},
 	{"lazyregexp", "", "a leaf"},

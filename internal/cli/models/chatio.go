@@ -2,7 +2,6 @@ package models
 
 import (
 	"bufio"
-	"bytes"
 	"cmp"
 	"context"
 	"encoding/json"
@@ -14,6 +13,8 @@ import (
 	"unicode"
 
 	"golang.org/x/term"
+
+	"github.com/gpupool/gpupool/internal/eventstream"
 )
 
 // plainText drops the control characters with which a text could command a terminal. It works on any piece of a stream.
@@ -53,16 +54,17 @@ type answerPrinter struct {
 	openLine io.Writer // the stream whose last line has not ended, or nil
 }
 
-func (p *answerPrinter) print(events io.Reader) error {
+func (p *answerPrinter) print(body io.Reader) error {
 	defer p.endLine()
-	lines, finish := bufio.NewScanner(events), ""
-	for lines.Buffer(nil, 16<<20); lines.Scan(); {
-		data := bytes.TrimSpace(bytes.TrimPrefix(lines.Bytes(), []byte("data:")))
+	finish := ""
+	for data, err := range eventstream.Data(asEvents(body), 16<<20) {
 		var chunk chatChunk
 		switch {
-		case string(data) == "[DONE]":
+		case err != nil:
+			return fmt.Errorf("the answer was cut: %w", err)
+		case data == "[DONE]":
 			finish = cmp.Or(finish, "stop")
-		case json.Unmarshal(data, &chunk) != nil: // It is a comment or an empty line.
+		case json.Unmarshal([]byte(data), &chunk) != nil: // It is no part of the answer.
 		case chunk.Error != nil:
 			return errors.New(chunk.Error.Message)
 		case len(chunk.Choices) > 0:
@@ -77,8 +79,6 @@ func (p *answerPrinter) print(events io.Reader) error {
 		}
 	}
 	switch {
-	case lines.Err() != nil:
-		return fmt.Errorf("the answer was cut: %w", lines.Err())
 	case finish == "" && p.answer.Len() == 0:
 		return errors.New("expected a chat completion from the model's engine, got none: see gpupool models logs")
 	case finish == "length":
@@ -86,6 +86,16 @@ func (p *answerPrinter) print(events io.Reader) error {
 		return p.write(p.notes, "gpupool: the answer has reached the model's limit of tokens")
 	}
 	return nil
+}
+
+// asEvents makes an event of the JSON document with which an engine that does not stream answers.
+func asEvents(body io.Reader) io.Reader {
+	r := bufio.NewReader(body)
+	start, _ := r.Peek(1) // After an error, the next read fails too.
+	if string(start) == "{" {
+		return io.MultiReader(strings.NewReader("data:"), r)
+	}
+	return r
 }
 
 func (p *answerPrinter) write(w io.Writer, text string) error {

@@ -1,12 +1,12 @@
 package serving
 
 import (
-	"bufio"
-	"bytes"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
+
+	"github.com/gpupool/gpupool/internal/eventstream"
 )
 
 // chunk is one event of a streamed chat completion.
@@ -30,21 +30,18 @@ type chunk struct {
 // ReadChat reads a streamed chat completion, and calls onToken for each token as it arrives. Keep-alives and the chunk
 // that only announces the role are not tokens. It returns the token counts from the response's usage field, or 0 if
 // there is none.
-//
-// It reads lines, because go-sse would drop an error that is not followed by a blank line.
 func ReadChat(body io.Reader, onToken func(text string)) (promptTokens, outputTokens int, _ error) {
 	finished := false
-	lines := bufio.NewScanner(body)
-	lines.Buffer(nil, 4<<20)
-	for lines.Scan() {
-		data, isData := bytes.CutPrefix(lines.Bytes(), []byte("data:"))
-		data = bytes.TrimSpace(data)
-		finished = finished || string(data) == "[DONE]"
-		if !isData || len(data) == 0 || string(data) == "[DONE]" {
+	for data, err := range eventstream.Data(body, 4<<20) {
+		if err != nil {
+			return 0, 0, fmt.Errorf("the stream broke off: %w", err)
+		}
+		if data == "[DONE]" {
+			finished = true
 			continue
 		}
 		var c chunk
-		if err := json.Unmarshal(data, &c); err != nil || c.Error != nil {
+		if err := json.Unmarshal([]byte(data), &c); err != nil || c.Error != nil {
 			return 0, 0, fmt.Errorf("the stream failed: %.300s", data)
 		}
 		promptTokens, outputTokens = max(promptTokens, c.Usage.Prompt), max(outputTokens, c.Usage.Completion)
@@ -55,10 +52,7 @@ func ReadChat(body io.Reader, onToken func(text string)) (promptTokens, outputTo
 			}
 		}
 	}
-	switch {
-	case lines.Err() != nil:
-		return 0, 0, fmt.Errorf("the stream broke off: %w", lines.Err())
-	case !finished:
+	if !finished {
 		return 0, 0, errors.New("the response is not a complete event stream")
 	}
 	return promptTokens, outputTokens, nil

@@ -1,8 +1,6 @@
 package engine
 
 import (
-	"bufio"
-	"bytes"
 	"context"
 	"crypto/rand"
 	"encoding/json"
@@ -10,6 +8,8 @@ import (
 	"net/http"
 	"sync"
 	"sync/atomic"
+
+	"github.com/gpupool/gpupool/internal/eventstream"
 )
 
 // greedyRequest asks for a completion that shares no cache with any other. It goes past the chat template, so a
@@ -52,7 +52,7 @@ func (s *textStream) read(ctx context.Context, c *Client, request map[string]any
 	}
 	defer resp.Body.Close()
 	var counted int64
-	for lines := bufio.NewScanner(io.LimitReader(resp.Body, maxResponseBytes)); lines.Scan(); {
+	for data, err := range eventstream.Data(io.LimitReader(resp.Body, maxResponseBytes), 64<<10) {
 		var chunk struct {
 			Choices []struct {
 				Text         string
@@ -62,8 +62,7 @@ func (s *textStream) read(ctx context.Context, c *Client, request map[string]any
 				PromptTokens int64 `json:"prompt_tokens"`
 			}
 		}
-		data, isEvent := bytes.CutPrefix(lines.Bytes(), []byte("data:"))
-		if !isEvent || json.Unmarshal(data, &chunk) != nil || len(chunk.Choices) == 0 {
+		if err != nil || json.Unmarshal([]byte(data), &chunk) != nil || len(chunk.Choices) == 0 {
 			continue
 		}
 		if counted == 0 {
