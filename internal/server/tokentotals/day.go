@@ -35,6 +35,7 @@ type day struct {
 	Partial bool              `json:"partial,omitempty"` // it was rebuilt from a log that lacked some of it
 
 	rows []apitype.KeyUsage
+	sums table // of rows and what is added to them; nil until it is opened
 }
 
 func counters(u *apitype.KeyUsage) [counterColumns]*int64 {

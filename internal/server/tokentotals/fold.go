@@ -52,24 +52,19 @@ func (ix *index) scan(s audit.Segment, from, to int64, visit func(entry) error) 
 	return from, nil
 }
 
-// openDay is a day that is being added to.
-type openDay struct {
-	*day
-	sums table
-}
-
 func emptyDay() *day { return &day{Sources: map[string]extent{}} }
 
-func (d *day) open() *openDay {
-	o := &openDay{d, table{}}
+// open prepares d for add and store.
+func (d *day) open() *day {
+	d.sums = table{}
 	for _, u := range d.rows {
-		o.sums.add(u)
+		d.sums.add(u)
 	}
-	return o
+	return d
 }
 
 // add counts a line of a segment, unless the day has it already.
-func (d *openDay) add(segment string, e entry) {
+func (d *day) add(segment string, e entry) {
 	source, known := d.Sources[segment]
 	if e.from < source.To {
 		return
@@ -84,7 +79,7 @@ func (d *openDay) add(segment string, e entry) {
 	d.sums.add(e.KeyUsage)
 }
 
-func (f *folder) store(date string, d *openDay) error {
+func (f *folder) store(date string, d *day) error {
 	d.rows = d.sums.sorted()
 	f.ix.addDay(date)
 	return d.write(f.dir, date)
@@ -133,7 +128,7 @@ func (f *folder) fold(s audit.Segment, end int64) (err error) {
 	if folded.To >= end {
 		return nil
 	}
-	days := map[string]*openDay{}
+	days := map[string]*day{}
 	folded.To, err = f.ix.scan(s, folded.To, end, func(e entry) error {
 		date := dateOf(e.at)
 		if days[date] == nil {
@@ -243,7 +238,7 @@ func (f *folder) rebuild(date string) (*day, error) {
 			return nil, err
 		}
 	}
-	return d.day, f.store(date, d)
+	return d, f.store(date, d)
 }
 
 // loadIndex reads the index. If it is damaged or lost, the days are still there, but what they lack is not known.

@@ -48,11 +48,6 @@ type volume struct {
 	Tokens   int64 `json:"tokens"`
 }
 
-func (v *volume) add(u apitype.ModelUsage) {
-	v.Requests += u.Requests
-	v.Tokens += u.Prompt + u.Answer
-}
-
 // span holds the arrivals of the first and the last of some requests.
 type span struct {
 	First time.Time `json:"first,omitzero"`

@@ -82,7 +82,8 @@ func (t *Totals) Succeed(previous *Totals) {
 func (t *Totals) Begin(term uint64) {
 	s := &start{at: time.Now(), term: term, sizes: map[string]int64{}}
 	for _, u := range t.AllTime.ByKey() {
-		s.allTime.add(u.ModelUsage)
+		s.allTime.Requests += u.Requests
+		s.allTime.Tokens += u.Prompt + u.Answer
 	}
 	s.dropped.From, s.dropped.To = t.requests.Dropped()
 	segments, _ := t.requests.Segments() // The next update reports a log that cannot be read.
