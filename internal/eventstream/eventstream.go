@@ -1,4 +1,5 @@
 // Package eventstream reads the server-sent events of inference engines, whose data is one JSON value on a line.
+// It holds one event at a time.
 package eventstream
 
 import (

@@ -45,7 +45,8 @@ func TestLimit(t *testing.T) {
 func TestEventDoesNotWaitForTheNext(t *testing.T) {
 	for _, event := range []string{"data: a\n\n", "data: a\r\n\r\n"} {
 		rest := strings.NewReader("data: b\n\n")
-		for range Data(io.MultiReader(strings.NewReader(event), rest), 100) {
+		for data, err := range Data(io.MultiReader(strings.NewReader(event), rest), 100) {
+			unittest.Equal(t, event, []any{data, err}, []any{"a", nil})
 			break
 		}
 		unittest.Equal(t, event, int64(rest.Len()), rest.Size())
