@@ -79,7 +79,7 @@ func TestLaunchFollowsTheTenants(t *testing.T) {
 		served := func(s *Serving) *resolve.Model { return s.resolver.propose(nil, s.store.all()).models["m"] }
 		id := cachescope.ParseLaunch(served(s).Launching.Launch).ID
 		for name := range strings.FieldsSeq(c.before) {
-			s.usage.add(callers[name], openai.Usage{Model: "m", Tenant: callers[name].Tenant, PromptTokens: 9})
+			s.recordRequest(callers[name], openai.Usage{Model: "m", Tenant: callers[name].Tenant, PromptTokens: 9})
 		}
 		for step := range strings.FieldsSeq(c.steps) {
 			if tenant, narrows := strings.CutPrefix(step, "for="); narrows {

@@ -35,6 +35,7 @@ type day struct {
 	Partial bool              `json:"partial,omitempty"` // it was rebuilt from a log that lacked some of it
 
 	rows []apitype.KeyUsage
+	sums table // of rows and what is added to them; nil until it is opened
 }
 
 func counters(u *apitype.KeyUsage) [counterColumns]*int64 {
@@ -126,6 +127,9 @@ type table map[[3]string]*apitype.KeyUsage
 func rowID(u apitype.KeyUsage) [3]string { return [3]string{u.Tenant, u.Key, u.Model} }
 
 func (t table) add(u apitype.KeyUsage) {
+	if u.Requests == 0 { // A refusal gets no row, since a client can ask for any name.
+		return
+	}
 	sum := t[rowID(u)]
 	if sum == nil {
 		t[rowID(u)] = new(u)

@@ -18,12 +18,6 @@ import (
 	"github.com/gpupool/gpupool/internal/server/datadir"
 )
 
-// A refused request can name any model. Once a key has this many rows in a day, its further names share one.
-const (
-	maxRowsOfKey = 100
-	otherModels  = "(other)"
-)
-
 // folder changes the files. It exists while the directory's lock is held.
 type folder struct {
 	dir      string
@@ -58,40 +52,19 @@ func (ix *index) scan(s audit.Segment, from, to int64, visit func(entry) error) 
 	return from, nil
 }
 
-func usageOf(r apitype.ModelRequest) apitype.KeyUsage {
-	u := apitype.ModelUsage{Tenant: r.Tenant, Requests: 1, Prompt: int64(r.Prompt), Cached: int64(r.Cached), Answer: int64(r.Answer)}
-	if r.Status != "ok" && r.Status != "left" && !r.Mistake { // As in the totals of all time, which only lack the refusals.
-		u.Failed = 1
-	}
-	if r.Verdict != "" {
-		u.Judged = 1
-	}
-	if r.Verdict == "good" {
-		u.Good = 1
-	}
-	return apitype.KeyUsage{ModelUsage: u, Key: r.Key, KeyName: r.KeyName, Model: r.Model}
-}
-
-// openDay is a day that is being added to.
-type openDay struct {
-	*day
-	sums      table
-	rowsOfKey map[string]int
-}
-
 func emptyDay() *day { return &day{Sources: map[string]extent{}} }
 
-func (d *day) open() *openDay {
-	o := &openDay{d, table{}, map[string]int{}}
+// open prepares d for add and store.
+func (d *day) open() *day {
+	d.sums = table{}
 	for _, u := range d.rows {
-		o.sums.add(u)
-		o.rowsOfKey[u.Key]++
+		d.sums.add(u)
 	}
-	return o
+	return d
 }
 
 // add counts a line of a segment, unless the day has it already.
-func (d *openDay) add(segment string, e entry) {
+func (d *day) add(segment string, e entry) {
 	source, known := d.Sources[segment]
 	if e.from < source.To {
 		return
@@ -103,18 +76,10 @@ func (d *openDay) add(segment string, e entry) {
 	source.include(e.at)
 	d.Sources[segment] = source
 	d.include(e.at)
-
-	if d.sums[rowID(e.KeyUsage)] == nil {
-		d.rowsOfKey[e.Key]++
-		refused := e.Failed > 0 && e.Judged+e.Prompt == 0
-		if refused && d.rowsOfKey[e.Key] > maxRowsOfKey {
-			e.Model = otherModels
-		}
-	}
 	d.sums.add(e.KeyUsage)
 }
 
-func (f *folder) store(date string, d *openDay) error {
+func (f *folder) store(date string, d *day) error {
 	d.rows = d.sums.sorted()
 	f.ix.addDay(date)
 	return d.write(f.dir, date)
@@ -163,7 +128,7 @@ func (f *folder) fold(s audit.Segment, end int64) (err error) {
 	if folded.To >= end {
 		return nil
 	}
-	days := map[string]*openDay{}
+	days := map[string]*day{}
 	folded.To, err = f.ix.scan(s, folded.To, end, func(e entry) error {
 		date := dateOf(e.at)
 		if days[date] == nil {
@@ -176,7 +141,8 @@ func (f *folder) fold(s audit.Segment, end int64) (err error) {
 		days[date].add(s.ID, e)
 		folded.include(e.at)
 		f.ix.Span.include(e.at)
-		f.ix.Folded.add(e.ModelUsage)
+		f.ix.Folded.Requests++
+		f.ix.Folded.Tokens += e.Prompt + e.Answer
 		return nil
 	})
 	if err := cmp.Or(err, s.Sync()); err != nil {
@@ -272,7 +238,7 @@ func (f *folder) rebuild(date string) (*day, error) {
 			return nil, err
 		}
 	}
-	return d.day, f.store(date, d)
+	return d, f.store(date, d)
 }
 
 // loadIndex reads the index. If it is damaged or lost, the days are still there, but what they lack is not known.
