@@ -160,7 +160,7 @@ func (l *workerLink) sendDesiredState() {
 			s.StateRevision = desired.Revision
 		}
 		if s.State != phase.Cold {
-			s.Adapters, s.MayRefuseSleep = s.wantedAdapters(desired.Revision), true
+			s.Adapters = s.wantedAdapters(desired.Revision)
 			l.followPauseChecks(s)
 			desired.Engines = append(desired.Engines, s.Engine)
 		}

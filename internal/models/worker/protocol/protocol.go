@@ -146,9 +146,6 @@ type Engine struct {
 	// TryLoader names the loader for its next wake from disk. It is sent only after Status.CanTryLoader.
 	TryLoader string `json:"try_loader,omitempty"`
 
-	// MayRefuseSleep is always set. Workers of version 4 report Status.SleepRefused only then.
-	MayRefuseSleep bool `json:"may_refuse_sleep,omitempty"`
-
 	PauseChecks PauseChecks `json:"pause_checks,omitempty"` // that workers have reported for this revision and kind of GPU
 
 	BOS string `json:"bos,omitempty"` // see modelfile.Info

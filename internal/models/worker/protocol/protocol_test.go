@@ -74,7 +74,7 @@ const pauseCheck = `{"result":"failed","why":"w","version":"v","gpu_kind":"g","h
 
 // Or those for pauses.
 var (
-	wantWithPauses   = strings.Replace(wantWithLoader, `"try_loader":"l"`, `"try_loader":"l","may_refuse_sleep":true,"pause_checks":[`+pauseCheck+`]`, 1)
+	wantWithPauses   = strings.Replace(wantWithLoader, `"try_loader":"l"`, `"try_loader":"l","pause_checks":[`+pauseCheck+`]`, 1)
 	reportWithPauses = strings.Replace(reportWithLoader, `"loader_failure":"w"`, `"loader_failure":"w","sleep_refused":true,"pause_check":`+pauseCheck, 1)
 )
 
