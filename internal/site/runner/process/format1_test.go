@@ -8,7 +8,6 @@ import (
 
 	"github.com/gpupool/gpupool/internal/site/runner"
 	"github.com/gpupool/gpupool/internal/site/shim/protocol"
-	"github.com/gpupool/gpupool/internal/site/unittest"
 )
 
 // format1Member lays out a running member as a shim of data format 1 does, and holds its lock.
@@ -39,18 +38,5 @@ func TestFormat1Logs(t *testing.T) {
 		if got, err := io.ReadAll(log); err != nil || string(got) != want {
 			t.Errorf("%+v: got %q, %v, want %q", o, got, err, want)
 		}
-	}
-}
-
-func TestRunningFormat1ShimKeepsTheServerFromStarting(t *testing.T) {
-	for name, c := range map[string]struct{ file, want string }{
-		"running":            {"log", "tasks [1] were started by release 0.1.0"},
-		"ended":              {protocol.FileExit, ""},
-		"of a later release": {protocol.FileSocket, ""},
-	} {
-		r, _, dir := format1Member(t, map[string]string{c.file: "{}"})
-		r.lostAtStartup = map[protocol.Dir]bool{}
-		unittest.Contains(t, name, r.findLost(), c.want)
-		unittest.Equal(t, name+": is stopped", dir.Has(protocol.FileStop), false)
 	}
 }

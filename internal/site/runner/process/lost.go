@@ -7,7 +7,6 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"slices"
 	"syscall"
 	"time"
 
@@ -20,13 +19,11 @@ import (
 
 // findLost records the task members whose shims (supervisor processes) were killed while no server ran. Whatever killed
 // the server is assumed to have killed them too, so their exits count as a host failure and not as a task failure.
-// It fails if a member runs under a shim that this release cannot talk to, which leaves the member running.
 func (r *Runner) findLost() error {
 	ids, err := runner.IDsIn(r.root)
 	if err != nil {
 		return err
 	}
-	var unsupported []uint64
 	for _, id := range ids {
 		dir := r.dir(id)
 		recordedAsRunning := dir.Has(protocol.FileSpec) && dir.Has(protocol.FileStarted) && !dir.Has(protocol.FileExit)
@@ -43,23 +40,9 @@ func (r *Runner) findLost() error {
 		if shimIsDead {
 			r.lostAtStartup[dir] = !dir.Has(protocol.FileExit) // It may have exited just now.
 		}
-		if lock == nil && hasFormat1Shim(dir) {
-			unsupported = append(unsupported, id.Task)
-		}
 		_ = lock.Close()
 	}
-	if slices.Sort(unsupported); len(unsupported) > 0 {
-		return fmt.Errorf("tasks %v were started by release 0.1.0 and still run, but this release cannot supervise them: "+
-			"start the previous binary again, and upgrade once they have ended or been requeued", slices.Compact(unsupported))
-	}
 	return nil
-}
-
-// hasFormat1Shim reports whether a running member's shim is of release 0.1.0, which never opens a socket. Later shims
-// open their socket before they write the state file, and their spec has a boot ID.
-func hasFormat1Shim(dir protocol.Dir) bool {
-	var l protocol.Launch
-	return dir.Read(protocol.FileSpec, &l) == nil && l.BootID == "" && dir.Has(protocol.FileState) && !dir.Has(protocol.FileSocket)
 }
 
 // recordLostExit writes the exit file of a member whose shim died without writing one, or replaces a damaged one. It
