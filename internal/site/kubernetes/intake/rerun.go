@@ -1,7 +1,6 @@
 package intake
 
 import (
-	"bytes"
 	"context"
 	"maps"
 	"net/http"
@@ -15,7 +14,6 @@ import (
 	"github.com/gpupool/gpupool/internal/site/kubernetes/kubeapi"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/podctl"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
-	"github.com/gpupool/gpupool/internal/site/kubernetes/webhook"
 )
 
 // A Job's interrupted pod runs again if it has podinfo.LabelRerun, and the Job has podReplacementPolicy: Failed. Ungating
@@ -64,11 +62,10 @@ func (in *Intake) ensureRerun(ctx context.Context, p *corev1.Pod) error {
 	return err
 }
 
-// delayReplacements makes a pod's Job wait until a deleted pod has ended. It does nothing under the gate.yaml of an
-// earlier release, where the Job would then take exit code 0 for a success.
+// delayReplacements makes a pod's Job wait until a deleted pod has ended. It does nothing once the cluster has been
+// released: without the webhook, the Job would take exit code 0 for a success.
 func (in *Intake) delayReplacements(ctx context.Context, p *corev1.Pod) error {
-	configuration, err := in.API.GetJSON(ctx, kubeapi.PodWebhooks)
-	if err != nil || !bytes.Contains(configuration, []byte(webhook.RerunWebhook)) {
+	if _, err := in.API.GetJSON(ctx, kubeapi.PodWebhooks); err != nil {
 		return kubeapi.IgnoreStatus(err, http.StatusNotFound)
 	}
 	if !in.restoredOutside[p.Namespace] { // Its label may come and go between two resyncs.
@@ -79,7 +76,7 @@ func (in *Intake) delayReplacements(ctx context.Context, p *corev1.Pod) error {
 	if err := podctl.DelayReplacements(ctx, in.API, job); err != nil {
 		return err
 	}
-	_, err = in.Owners.WorkloadOf(ctx, p, time.Now()) // Refresh the cache, so that the Job's other pods do not repeat this.
+	_, err := in.Owners.WorkloadOf(ctx, p, time.Now()) // Refresh the cache, so that the Job's other pods do not repeat this.
 	return err
 }
 

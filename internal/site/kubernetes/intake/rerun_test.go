@@ -1,24 +1,28 @@
 package intake
 
 import (
+	"net/http"
 	"testing"
 
 	batchv1 "k8s.io/api/batch/v1"
 
-	"github.com/gpupool/gpupool/internal/site/kubernetes/webhook"
 	"github.com/gpupool/gpupool/internal/site/unittest"
 )
 
 func TestOlderJobsRerunToo(t *testing.T) {
 	const countsDeletions = `"podReplacementPolicy": "TerminatingOrFailed"`
-	for _, c := range []struct{ name, spec, webhook, writes string }{
-		{"not admitted", countsDeletions, webhook.RerunWebhook, "PATCH pods/a, PATCH jobs/owner"},
-		{"admitted", `"podReplacementPolicy": "Failed"`, webhook.RerunWebhook, "PATCH pods/a"},
-		{"old manifests", countsDeletions, "pods.gpupool.dev", "PATCH pods/a"},
-		{"opted out", `"podFailurePolicy": {"rules": [{"action": "FailJob"}]}`, webhook.RerunWebhook, ""},
+	for _, c := range []struct {
+		name, spec string
+		webhooks   any
+		writes     string
+	}{
+		{"not admitted", countsDeletions, "{}", "PATCH pods/a, PATCH jobs/owner"},
+		{"admitted", `"podReplacementPolicy": "Failed"`, "{}", "PATCH pods/a"},
+		{"released cluster", countsDeletions, http.StatusNotFound, "PATCH pods/a"},
+		{"opted out", `"podFailurePolicy": {"rules": [{"action": "FailJob"}]}`, "{}", ""},
 	} {
 		scenario(t, c.name, owner{"batch/v1", "Job", `"spec": {` + c.spec + `}`}, func(f *fixture) {
-			f.api.Reply("GET zz-gpupool", `{"webhooks": [{"name": "`+c.webhook+`"}]}`)
+			f.api.Reply("GET zz-gpupool", c.webhooks)
 			p := f.pod("a").Adopted(0).RunningOn("n")
 			p.Pod.Finalizers = []string{batchv1.JobTrackingFinalizer}
 			f.observe(p)

@@ -18,9 +18,6 @@ import (
 	"github.com/gpupool/gpupool/internal/site/kubernetes/kubeapi"
 )
 
-// RerunWebhook is the entry of zz-gpupool that keeps a Job from counting an interrupted pod as a success.
-const RerunWebhook = "unfinished.gpupool.dev"
-
 const (
 	secretName = "gpupool-webhook" //nolint:gosec // This is the Secret's name, not its content.
 	secretKey  = "authorities.pem"
