@@ -8,12 +8,12 @@ import (
 )
 
 func TestParseID(t *testing.T) {
-	for _, want := range []ID{{}, {Task: 7, Epoch: 2, Member: 1}, {Task: 1 << 63, Epoch: 1, Program: 3}} {
+	for _, want := range []ID{{}, {Task: 7, Epoch: 2, Member: 1}, {Task: 1 << 63, Epoch: 1}} {
 		if got, ok := ParseID(want.String()); !ok || got != want {
 			t.Errorf("%s is read as %+v, %t", want, got, ok)
 		}
 	}
-	for _, name := range []string{"", "cores", "7.2", "7.2.1.0", "7.2.1.run", "7.2.1.3.4", "07.2.1", " 7.2.1", "7.4294967296.1", ".7.2.1-5"} {
+	for _, name := range []string{"", "cores", "7.2", "7.2.1.0", "7.2.1.run", "7.2.1.3", "07.2.1", " 7.2.1", "7.4294967296.1", ".7.2.1-5"} {
 		if id, ok := ParseID(name); ok {
 			t.Errorf("%q is read as %s", name, id)
 		}

@@ -22,21 +22,16 @@ import (
 
 // ID identifies one attempt (epoch) of a task's member.
 type ID struct {
-	Task    uint64 `json:"task"`
-	Epoch   uint32 `json:"epoch"`
-	Member  int    `json:"member"`
-	Program int    `json:"program,omitempty"` // always 0; part of the shim's protocol
+	Task   uint64 `json:"task"`
+	Epoch  uint32 `json:"epoch"`
+	Member int    `json:"member"`
 }
 
 // TaskID returns Task in the scheduler's type.
 func (id ID) TaskID() work.TaskID { return work.TaskID(id.Task) }
 
 func (id ID) String() string {
-	s := fmt.Sprintf("%d.%d.%d", id.Task, id.Epoch, id.Member)
-	if id.Program != 0 {
-		s += fmt.Sprintf(".%d", id.Program)
-	}
-	return s
+	return fmt.Sprintf("%d.%d.%d", id.Task, id.Epoch, id.Member)
 }
 
 // IDOf returns the ID of an owner's program.
@@ -49,7 +44,7 @@ func (id ID) Owner() work.Owner {
 
 // ParseID is the inverse of String.
 func ParseID(name string) (id ID, ok bool) {
-	_, _ = fmt.Sscanf(name, "%d.%d.%d.%d", &id.Task, &id.Epoch, &id.Member, &id.Program) // The last number is optional.
+	_, _ = fmt.Sscanf(name, "%d.%d.%d", &id.Task, &id.Epoch, &id.Member) // The comparison finds any error.
 	return id, id.String() == name
 }
 

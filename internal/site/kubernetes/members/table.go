@@ -6,7 +6,6 @@ package members
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"slices"
 	"strings"
 	"sync"
@@ -225,11 +224,10 @@ func (t *Table) updateAdoptedMember(id runner.ID, m *member, exit *runner.Exit, 
 // MemberIDOf returns the member that a pod runs, if the pod belongs to this installation.
 func (t *Table) MemberIDOf(p *corev1.Pod) (id runner.ID, ours bool) {
 	installation, text, _ := strings.Cut(p.Annotations[podinfo.AnnotationMemberID], "/")
-	if installation != t.installation || text == "" {
+	if installation != t.installation {
 		return id, false
 	}
-	n, _ := fmt.Sscanf(text, "%d.%d.%d.%d", &id.Task, &id.Epoch, &id.Member, &id.Program) // the last number may be missing
-	return id, n >= 3
+	return runner.ParseID(text)
 }
 
 // endIfPodMissing ends a member that is waiting for a replacement pod. The caller holds the lock.

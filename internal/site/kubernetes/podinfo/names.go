@@ -27,7 +27,7 @@ const (
 	LabelRerun           = "gpupool.dev/rerun"    // a Job's pod that runs again if it is interrupted; gate.yaml selects it
 	LabelPrepares        = "gpupool.dev/prepares" // the pod prepares a model's files; its value is the installation
 	LabelEnded           = "gpupool.dev/over"     // the pod's exit is recorded, and it is kept only for its logs
-	AnnotationMemberID   = "gpupool.dev/program"  // the task member that the pod runs: INSTALLATION/TASK.EPOCH.MEMBER[.PROGRAM]
+	AnnotationMemberID   = "gpupool.dev/program"  // the task member that the pod runs: INSTALLATION/TASK.EPOCH.MEMBER
 	AnnotationGPUNumbers = "gpupool.dev/numbers"  // on a pod that is pinned to a node: gpupool's node-local numbers of its GPUs
 	AnnotationAdopted    = "gpupool.dev/adopted"  // on a pod that another controller created: its task's work.Spec.AdoptedWorkload
 	AnnotationSharedHome = "gpupool.dev/home"     // the pod runs in its node's file system (kubernetes.shared_home)

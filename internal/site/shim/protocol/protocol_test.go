@@ -28,7 +28,7 @@ func TestEncoding(t *testing.T) {
 	size := work.Terminal{Cols: 80, Rows: 24}
 	const userJSON = `{"name":"ann","uid":1,"gid":2,"groups":[3],"home":"/h"}`
 	spec := runner.Spec{
-		ID: runner.ID{Task: 7, Epoch: 2, Member: 1, Program: 3}, Tenant: "a", Name: "n", Pool: "p", Host: "h", Command: []string{"true"},
+		ID: runner.ID{Task: 7, Epoch: 2, Member: 1}, Tenant: "a", Name: "n", Pool: "p", Host: "h", Command: []string{"true"},
 		Dir: "/d", Env: []string{"A=1"}, Secrets: []string{"K=k"}, User: &user.User, ShellEnvName: ".shell-1", Devices: []string{"GPU-1"},
 		DeviceNodes: []string{"/dev/nvidia1"}, HostMounts: []string{"/s"}, Slices: "1g", Fractional: true, SignalLeaderOnly: true, Members: 2, CPUMilli: 500, MemoryMiB: 64,
 		GPUs: []driver.Device{{UUID: "GPU-1", Index: 1, Minor: 1, MIG: true}}, MPS: &driver.MPS{Control: "c", Pipe: "p", Shm: "s"},
@@ -40,7 +40,7 @@ func TestEncoding(t *testing.T) {
 		value any
 		want  string
 	}{
-		{spec, `{"id":{"task":7,"epoch":2,"member":1,"program":3},"tenant":"a","name":"n","pool":"p","host":"h","command":["true"],
+		{spec, `{"id":{"task":7,"epoch":2,"member":1},"tenant":"a","name":"n","pool":"p","host":"h","command":["true"],
 			"dir":"/d","env":["A=1"],"secrets":["K=k"],"user":{"name":"ann","uid":1,"gid":2,"groups":[3]},"shell":".shell-1","devices":["GPU-1"],
 			"nodes":["/dev/nvidia1"],"shared":["/s"],"slices":"1g","parts":true,"gpus":[{"uuid":"GPU-1","index":1,"minor":1,"mig":true}],
 			"mps":{"control":"c","pipe":"p","shm":"s"},"leader":true,"gang":{"hosts":["h"],"peers":["::1"],"port":9},
@@ -94,8 +94,8 @@ func TestNames(t *testing.T) {
 		},
 		"end news input close resize signal warn exec dial": {OpWait, OpFollow, OpInput, OpCloseInput, OpResize, OpSignal, OpWarn, OpExec, OpDial},
 		"ok GPUPOOL_DIR pack unpack":                        {Ready, DirVariable, PackCommand, UnpackCommand},
-		"/r/7.2.1 /r/7.2.1.3": {
-			string(DirOf("/r", runner.ID{Task: 7, Epoch: 2, Member: 1})), string(DirOf("/r", runner.ID{Task: 7, Epoch: 2, Member: 1, Program: 3})),
+		"/r/7.2.1": {
+			string(DirOf("/r", runner.ID{Task: 7, Epoch: 2, Member: 1})),
 		},
 	} {
 		if !slices.Equal(got, strings.Fields(want)) {
