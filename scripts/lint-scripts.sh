@@ -4,8 +4,8 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-python_tools='ruff==0.17.9 mypy'
-node_tools='eslint@10.17.0 @eslint/js@10.0.1 globals@17.16.0'
+python_tools='ruff==0.17.9 mypy==2.5.0'
+node_tools='eslint@10.18.0 @eslint/js@10.0.1 globals@17.16.0'
 out=$PWD/bin/.lint
 if [[ $(cat "$out/version" 2>/dev/null) != "$python_tools $node_tools" ]]; then
   rm -rf "$out"
