@@ -8,6 +8,7 @@ import (
 	"io/fs"
 	"os"
 	"os/exec"
+	"os/signal"
 	"path/filepath"
 	"regexp"
 	"strings"
@@ -29,6 +30,10 @@ func Main(m *testing.M) {
 			fmt.Fprintln(os.Stderr, "cannot build gpupool for the tests:", err)
 			os.Exit(1)
 		}
+	}
+	// Under nohup, programs would inherit an ignored SIGHUP, and outlive their terminals. A handler is not inherited.
+	if signal.Ignored(syscall.SIGHUP) {
+		signal.Notify(make(chan os.Signal, 1), syscall.SIGHUP)
 	}
 	m.Run()
 }
