@@ -139,9 +139,9 @@ func (rm *Model) resolvePrevious(in Inputs) {
 	rm.TriesAdapters = in.Adapters.HasNew && (state == revision.Proven || state == revision.Started)
 	switch {
 	case rm.TriesAdapters:
-		in.Definition, in.Adapters.LoRA = rm.Stored, rm.Stored.StartedLoRA
+		in.Adapters.LoRA = rm.Stored.StartedLoRA
 	case h.Fallback() != nil:
-		in.Definition = rm.Stored.At(h.Fallback())
+		in.Definition = in.Definition.At(h.Fallback())
 	default:
 		return
 	}
