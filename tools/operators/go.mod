@@ -10,7 +10,7 @@ require (
 	k8s.io/client-go v0.37.2
 	sigs.k8s.io/controller-runtime v0.25.3
 	sigs.k8s.io/jobset v0.13.0
-	sigs.k8s.io/scheduler-plugins v0.36.4-devel
+	sigs.k8s.io/scheduler-plugins v0.36.8
 	volcano.sh/apis v1.15.2
 )
 
