@@ -18,6 +18,8 @@ func TestAnswerIsPrintedWithoutEscapeCodes(t *testing.T) {
 		"reasoning":          {delta("reasoning_content", "hm") + delta("content", `yes\n`), "yes\n", "hm\n", ""},
 		"a lost engine":      {delta("content", "a") + `data: {"error":{"message":"it ended"}}`, "a\n", "", "it ended"},
 		"no stream":          {`{"choices":[{"message":{"content":"whole"}}]}`, "whole\n", "", ""},
+		"after a newline":    {"\n" + `{"choices":[{"message":{"content":"whole"}}]}`, "whole\n", "", ""},
+		"lines of JSON":      {strings.ReplaceAll(delta("content", "a")+delta("content", "b"), "data: ", ""), "ab\n", "", ""},
 		"no answer":          {"<html>", "", "", "expected a chat completion"},
 	} {
 		var out, notes strings.Builder

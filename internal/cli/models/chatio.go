@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"iter"
 	"os"
 	"strings"
 	"unicode"
@@ -57,7 +58,7 @@ type answerPrinter struct {
 func (p *answerPrinter) print(body io.Reader) error {
 	defer p.endLine()
 	finish := ""
-	for data, err := range eventstream.Data(asEvents(body), 16<<20) {
+	for data, err := range chunksOf(body) {
 		var chunk chatChunk
 		switch {
 		case err != nil:
@@ -88,14 +89,25 @@ func (p *answerPrinter) print(body io.Reader) error {
 	return nil
 }
 
-// asEvents makes an event of the JSON document with which an engine that does not stream answers.
-func asEvents(body io.Reader) io.Reader {
+// chunksOf yields the data of an answer's events, or the JSON documents of an engine that sends none.
+func chunksOf(body io.Reader) iter.Seq2[string, error] {
+	const maxBytes = 16 << 20
 	r := bufio.NewReader(body)
-	start, _ := r.Peek(1) // After an error, the next read fails too.
-	if string(start) == "{" {
-		return io.MultiReader(strings.NewReader("data:"), r)
+	first, _ := r.ReadByte() // After an error, the next read fails too.
+	for unicode.IsSpace(rune(first)) {
+		first, _ = r.ReadByte()
 	}
-	return r
+	if _ = r.UnreadByte(); first != '{' {
+		return eventstream.Data(r, maxBytes)
+	}
+	return func(yield func(string, error) bool) {
+		for documents := json.NewDecoder(io.LimitReader(r, maxBytes)); documents.More(); {
+			var document json.RawMessage
+			if err := documents.Decode(&document); !yield(string(document), err) || err != nil {
+				return
+			}
+		}
+	}
 }
 
 func (p *answerPrinter) write(w io.Writer, text string) error {
