@@ -1,7 +1,6 @@
 package catalog
 
 import (
-	"cmp"
 	"encoding/json"
 	"strings"
 
@@ -26,7 +25,8 @@ func migrate(def *Model, raw json.RawMessage) (err error) {
 	return nil
 }
 
-// migrateEarlyDefinitions finds the definitions that release 0.5.0 or earlier wrote. Releases up to 0.14.0 marked all others.
+// migrateEarlyDefinitions makes the containers of release 0.5.0 and earlier literal, because those detected no engine in them.
+// Releases up to 0.14.0 marked all later definitions.
 func migrateEarlyDefinitions(def *Model, raw json.RawMessage) error {
 	type mark struct {
 		IsLater bool `json:"reads_wrappers"`
@@ -41,8 +41,8 @@ func migrateEarlyDefinitions(def *Model, raw json.RawMessage) error {
 		return err
 	}
 	visit := func(d *Definition, m mark) {
-		if d != nil && !m.IsLater {
-			d.keepEarlyLaunch()
+		if d != nil && !m.IsLater && engine.FindContainer(d.WithCommand().Command) != nil {
+			d.Revision = ""
 		}
 	}
 	visit(&def.Definition, old.mark)
@@ -56,26 +56,6 @@ func migrateEarlyDefinitions(def *Model, raw json.RawMessage) error {
 		visit(def.Changes[i].Dropped, c.Dropped)
 	}
 	return nil
-}
-
-// keepEarlyLaunch makes a definition literal if more would be inferred from its command than release 0.5.0 did.
-func (def *Definition) keepEarlyLaunch() {
-	spec := def.WithCommand()
-	kind, _ := engine.Find(cmp.Or(spec.Engine, engine.Detect(spec.Command))) // Resolving it reports an unknown one.
-	switch {
-	case def.IsLiteral():
-	case engine.FindContainer(spec.Command) != nil:
-		def.Revision = ""
-	case spec.GPUs == "" && kind.NeedsNoGPU(spec.Command, spec.Env):
-		def.Revision = ""
-		if spec.Engine == "" && kind.IsKnown() { // That much was inferred.
-			wasPrepared := def.IsPrepared()
-			def.Engine = kind.Name
-			if wasPrepared {
-				def.Prepared.For, def.Prepared.Spec.Engine = def.Inputs(), kind.Name
-			}
-		}
-	}
 }
 
 // migrateHistory numbers the revisions of a record of data format 6 or earlier, which has at most two. All that goes

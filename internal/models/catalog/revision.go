@@ -59,7 +59,7 @@ type Definition struct {
 	StartedLoRA engine.LoRA `json:"started_lora,omitzero"`
 }
 
-// IsLiteral reports whether nothing is inferred from the command: not its engine, a container, or that it needs no GPU.
+// IsLiteral reports whether nothing is inferred from the command: neither its engine nor a container.
 // Early releases ran models so, and an upgrade must not restart them. A restart or a new command ends it.
 func (def *Definition) IsLiteral() bool { return def.Revision == "" }
 

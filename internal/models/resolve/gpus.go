@@ -62,7 +62,7 @@ func SliceMiB(m gpu.Model, r work.Request) int64 {
 func (rm *Model) size(s *Server) {
 	x := &rm.Scheduling
 	// A pod without a GPU lacks the driver's libraries too, with which its engine may be linked.
-	if rm.GPUs == "" && s.SeesFilesOf(x.Workers.Image) && !rm.Stored.IsLiteral() && rm.EngineKind.NeedsNoGPU(rm.Launching.Command, rm.Launching.Env) {
+	if rm.GPUs == "" && s.SeesFilesOf(x.Workers.Image) && rm.EngineKind.NeedsNoGPU(rm.Launching.Command, rm.Launching.Env) {
 		x.Workers.Request.GPUs = 0
 	}
 	if !rm.spread(s) {

@@ -23,13 +23,14 @@ func TestModelOfAnEarlyReleaseKeepsItsLaunch(t *testing.T) {
 		"dropped": `{` + latest + `,"history":[{"number":20,"state":"proven"}],"changes":[{"revision":1,"dropped":{DEF,"revision":"x"}}]}`,
 	}
 	const docker = `"command":["docker","run","--name","a","vllm/vllm-openai","org/m"]`
-	// What 0.14.0 makes of them: the engine, its launch, its worker's GPUs, and whether the worker reaches into a container.
+	// The engine, its launch, its worker's GPUs, and whether the worker reaches into a container. They are those of 0.14.0,
+	// except that an early model on the CPU no longer holds a GPU.
 	for definition, want := range map[string]struct{ early, later string }{
 		docker:                             {"command 1537ce495c33a553 1 false", "vllm 979d71ef6f00353e 1 true"},
 		docker + `,"engine":"vllm"`:        {"vllm 979d71ef6f00353e 1 false", "vllm 979d71ef6f00353e 1 true"},
 		`"command":["vllm","serve","o/m"]`: {"vllm 683d53e560f6f7b2 1 false", "vllm 683d53e560f6f7b2 1 false"},
-		`"command":["llama-server","-hf","o/m","-ngl","0"]`:   {"llama.cpp e007a2f518f62ea5 1 false", "llama.cpp e007a2f518f62ea5 0 false"},
-		`"command":["sleep"],"env":["CUDA_VISIBLE_DEVICES="]`: {"command 7e60db5f2f563386 1 false", "command 7e60db5f2f563386 0 false"},
+		`"command":["llama-server","-hf","o/m","-ngl","0"]`:   {"llama.cpp e007a2f518f62ea5 0 false", "llama.cpp e007a2f518f62ea5 0 false"},
+		`"command":["sleep"],"env":["CUDA_VISIBLE_DEVICES="]`: {"command 7e60db5f2f563386 0 false", "command 7e60db5f2f563386 0 false"},
 	} {
 		s := servingWith(t)
 		check := func(what, record, want string) {
@@ -42,6 +43,7 @@ func TestModelOfAnEarlyReleaseKeepsItsLaunch(t *testing.T) {
 					x.Definition = undone.Definition
 				}
 				m := s.resolver.propose(nil, []catalog.Model{x}).models["m"]
+				unittest.Equal(t, what+": it names an engine", x.Engine != "", strings.Contains(definition, `"engine"`))
 				unittest.Equal(t, what+" "+definition, fmt.Sprint(m.Engine, " ", m.Launching.Launch, " ", m.Scheduling.Workers.Request.GPUs, m.IsWrapped), want)
 				stored, err := catalog.Encode(def)
 				must(t, err)
