@@ -50,7 +50,7 @@ func modelFromFiles(spec apitype.ModelSpec, files modelfile.Info, c ClusterConfi
 	}
 	rm, err := g.resolve(spec, files)
 	if err != nil {
-		return m, 0, err
+		return m, 0, errors.New(strings.TrimPrefix(err.Error(), "model "+spec.Name+": ")) // The caller names the model.
 	}
 	in, memory := rm.Sizing(), rm.Scheduling.Memory
 	if in.Kind.GGUF && !g.Unified {
