@@ -38,9 +38,8 @@ func (r refusal) Error() string { return string(r) }
 
 func refuse(format string, args ...any) error { return refusal(fmt.Sprintf(format, args...)) }
 
-// Main runs one command of package protocol and returns the exit code. --held-mib N gives the GPU
-// memory of the process, if the caller knows it. --probe checks whether this machine can checkpoint
-// at all.
+// Main runs one command of package protocol and returns the exit code. --probe checks whether this
+// machine can checkpoint at all.
 func Main(args []string, out, errs io.Writer) int {
 	return runIn(os.DirFS("/"), args, out, errs)
 }
@@ -81,7 +80,6 @@ type command struct {
 	pid         int
 	lockTimeout time.Duration // for the lock action
 	pairs       []gpuPair     // --device-map, for the restore action
-	heldMiB     int64         // GPU memory of the process; negative if unknown
 	root        fs.FS         // the file system that holds /proc and /sys
 }
 
@@ -94,7 +92,6 @@ func parse(args []string) (c command, err error) {
 	f.IntVar(&c.pid, "pid", 0, "")
 	ms := f.Uint("timeout", uint(defaultLockTimeout.Milliseconds()), "")
 	devices := f.String("device-map", "", "")
-	f.Int64Var(&c.heldMiB, "held-mib", -1, "")
 	if err := f.Parse(args); err != nil {
 		return c, err
 	}
@@ -193,10 +190,7 @@ func (c command) checkFits(lib *library) error {
 	if err != nil {
 		return err
 	}
-	held, isExact := c.heldMiB, true
-	if held < 0 {
-		held, isExact = usedMemory(c.pid, devices)
-	}
+	held, isExact := usedMemory(c.pid, devices)
 	if held < 0 { // Assume that its GPUs are full.
 		if held, err = lib.memoryOf(devices); err != nil {
 			return err

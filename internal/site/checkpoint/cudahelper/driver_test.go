@@ -171,7 +171,6 @@ func TestRefusals(t *testing.T) {
 		"no GPU":                     {file: []string{"gpus", ""}, args: []string{"--action", "checkpoint", "--pid", whole}, code: protocol.ExitRefused, printed: "cuInit: the driver finds no GPU"},
 		"not a CUDA process":         {args: []string{"--get-state", "--pid", strconv.Itoa(os.Getpid())}, code: protocol.ExitFailed, printed: "uses no GPU"},
 		"state query fails":          {file: []string{"fail", "state 304"}, args: []string{"--get-state", "--pid", whole}, code: protocol.ExitRefused, printed: "CAP_SYS_PTRACE"},
-		"known size too large":       {args: []string{"--action", "checkpoint", "--pid", whole, "--held-mib", "1000000000"}, code: protocol.ExitRefused, printed: "holds 1000000000 MiB of GPU memory, which would go to host memory. "},
 		"unknown GPU too large":      {file: []string{"gpus", huge}, args: []string{"--action", "checkpoint", "--pid", other}, code: protocol.ExitRefused, printed: "holds up to 1000000016 MiB"},
 		"all GPUs too large":         {file: []string{"gpus", huge}, args: []string{"--action", "checkpoint", "--pid", unnamed}, code: protocol.ExitRefused, printed: "holds up to 1000000016 MiB"},
 		"only another GPU too large": {file: []string{"gpus", huge}, args: []string{"--action", "checkpoint", "--pid", whole}, code: protocol.ExitFailed, printed: "in the wrong state"}, // as it was not locked

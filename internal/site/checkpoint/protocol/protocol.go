@@ -4,7 +4,7 @@
 //	COMMAND --action ACTION --pid N    with --timeout MS for a lock, --device-map OLD=NEW,... for a restore
 //
 // This is the command line of NVIDIA's cuda-checkpoint, so the setting elastic.gpu_checkpoint can select that tool
-// instead of our own (package cudahelper). Only ours has --probe and --held-mib. The command runs as the server's user.
+// instead of our own (package cudahelper). Only ours has --probe. The command runs as the server's user.
 //
 // Do not change this protocol. NVIDIA's tool defines it, and servers run the helper from their own
 // executable's path, so after an upgrade an old server may call a new helper. A checkpointed process also outlives an
