@@ -2,6 +2,8 @@
 package modeladvice
 
 import (
+	"cmp"
+
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/endpoint"
@@ -29,4 +31,12 @@ func (a *Adviser) Fit(rm *resolve.Model, all []*resolve.Model) *apitype.ModelFit
 		fit.ContextAdvice = a.adviseOnSharing(rm, all)
 	}
 	return fit
+}
+
+// likelyDevice is where a model is expected to run.
+func (a *Adviser) likelyDevice(rm *resolve.Model) resolve.Device {
+	if rm.Spread.Count > 0 {
+		return rm.Device
+	}
+	return cmp.Or(a.Server.Devices(rm.Scheduling.Workers)...) // The first is the smallest, which the pool prefers.
 }

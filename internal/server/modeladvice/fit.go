@@ -64,10 +64,7 @@ func (a *Adviser) fit(rm *resolve.Model, all []*resolve.Model) *apitype.ModelFit
 
 // addSize adds the memory that a model takes awake and asleep, and which models fit beside it.
 func (a *Adviser) addSize(fit *apitype.ModelFit, rm *resolve.Model, all []*resolve.Model) {
-	dev := cmp.Or(a.Server.Devices(rm.Scheduling.Workers)...) // The first is the smallest, which the pool prefers.
-	if rm.Spread.Count > 0 {
-		dev = rm.Device
-	}
+	dev := a.likelyDevice(rm)
 	size := dev.Size(rm.Scheduling.Memory)
 	if dev.SliceMiB == 0 || // no suitable GPU is known
 		size.AwakeMiB == 0 ||

@@ -16,10 +16,7 @@ import (
 // adviseOnSharing says which shorter context would end the swaps in a model's pool, or returns "". The context in the way
 // may be a neighbour's, if that was added first.
 func (a *Adviser) adviseOnSharing(rm *resolve.Model, all []*resolve.Model) string {
-	dev := cmp.Or(a.Server.Devices(rm.Scheduling.Workers)...) // The pool prefers the smallest.
-	if rm.Spread.Count > 0 {
-		dev = rm.Device
-	}
+	dev := a.likelyDevice(rm)
 	models := []*resolve.Model{rm}
 	for _, other := range all {
 		if mayShareGPUWith(rm, other) && dev.Size(other.Scheduling.Memory).AwakeMiB > 0 {

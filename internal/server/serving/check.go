@@ -82,14 +82,11 @@ func (rs *resolver) check(ctx context.Context, all, affected []catalog.Model, na
 
 // checkFiles refuses a model that would not start on this machine as it is now.
 func (rs *resolver) checkFiles(ctx context.Context, d *resolve.Model) error {
-	result := make(chan error, 1)
-	go func() { result <- cmp.Or(d.CheckFit(rs.server), rs.checkStart(ctx, d)) }()
-	select {
-	case err := <-result:
-		return err
-	case <-ctx.Done():
+	err, responds := within(ctx, filesTimeout, func() error { return cmp.Or(d.CheckFit(rs.server), rs.checkStart(ctx, d)) })
+	if !responds {
 		return rs.waitError(d.Stored)
 	}
+	return err
 }
 
 // checkDefinition runs the checks that need no files, optionally including the model's adapters.

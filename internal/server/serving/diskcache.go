@@ -2,11 +2,8 @@ package serving
 
 import (
 	"cmp"
-	"path/filepath"
-	"slices"
 	"time"
 
-	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/fsutil"
 	"github.com/gpupool/gpupool/internal/models/catalog"
 	"github.com/gpupool/gpupool/internal/models/diskcache"
@@ -34,18 +31,5 @@ func (o *Options) removeDiskCache(def catalog.Model) {
 func (o *Options) diskCacheOf(def catalog.Model) string {
 	command := def.WithCommand().Command
 	kind, _ := engine.Find(cmp.Or(def.Engine, engine.Detect(command))) // An unknown kind has no cache.
-	dir := kind.DiskCache(command, def.Env)
-	if dir == "" {
-		return ""
-	}
-	if !filepath.IsAbs(dir) {
-		dir = filepath.Join(def.Dir, dir)
-	}
-	for _, text := range slices.Backward(def.Volumes) {
-		volume, _ := work.ParseVolume(text) // CheckForm has parsed it.
-		if rest, err := filepath.Rel(volume.Target, dir); err == nil && filepath.IsLocal(rest) {
-			return filepath.Join(volume.Source, rest)
-		}
-	}
-	return dir
+	return hostPath(def.ModelSpec, kind.DiskCache(command, def.Env))
 }
