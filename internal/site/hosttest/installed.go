@@ -36,6 +36,14 @@ func LanguageModel(t testing.TB) (server, model string) {
 	return filepath.Join(dir, "llama-server"), filepath.Join(dir, "small.gguf")
 }
 
+// CutModel is LanguageModel with two of the model's thirty layers. It reads prompts 20 times as fast and generates 6 times
+// as fast, but its text is nonsense. It suits the tests of slots, caches and restarts.
+func CutModel(t testing.TB) (server, model string) {
+	t.Helper()
+	server, model = LanguageModel(t)
+	return server, filepath.Join(filepath.Dir(model), "cut.gguf")
+}
+
 // OpenAI returns commands that exercise an endpoint with OpenAI's Python and JavaScript clients.
 func OpenAI(t testing.TB) (python, node []string) {
 	t.Helper()

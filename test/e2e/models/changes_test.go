@@ -19,7 +19,7 @@ import (
 // TestChangesLoseNoRequest changes a model of the real llama.cpp under load.
 func TestChangesLoseNoRequest(t *testing.T) {
 	hosttest.Long(t)
-	engine, weights := hosttest.LanguageModel(t)
+	engine, weights := hosttest.CutModel(t)
 	for name, gpus := range map[string]string{"with a free GPU": "2xH100-80GB", "without room": "1xH100-80GB"} {
 		t.Run(name, func(t *testing.T) {
 			s := &harness.Server{T: t, Data: filepath.Join(t.TempDir(), "data"), GPUs: gpus}

@@ -102,7 +102,7 @@ func (a *chaosLoad) awaitAnswer(t *testing.T) {
 // an answer or an error, and service must resume after each kill. No GPU or engine may leak.
 func TestModelsChaos(t *testing.T) {
 	hosttest.Long(t)
-	program, model := hosttest.LanguageModel(t)
+	program, model := hosttest.CutModel(t)
 	kills := 5
 	if os.Getenv("GPUPOOL_TARGET") == "chaos-models" {
 		kills = 100

@@ -98,7 +98,7 @@ func loggedStarts(t *testing.T, s *harness.Server, atLeast int, command ...strin
 func TestLlamaCPPKeepsScopesApart(t *testing.T) {
 	hosttest.Long(t)
 	t.Parallel()
-	program, file := hosttest.LanguageModel(t)
+	program, file := hosttest.CutModel(t)
 	ctx, s := t.Context(), harness.Serve(t, "1xH100-80GB")
 	s.MustRun("models", "add", "chat", "--gpus", "1", "--engine", "llama.cpp", "--", program, "-m", file, "--port", "$PORT", "-c", "2048", "-np", "2")
 	ann, bob := newCacheCaller(ctx, t, s, "ann"), newCacheCaller(ctx, t, s, "bob")
@@ -172,7 +172,7 @@ func TestLlamaCPPKeepsScopesApart(t *testing.T) {
 func TestLlamaCPPKeepsEmbeddingsApart(t *testing.T) {
 	hosttest.Long(t)
 	t.Parallel()
-	program, file := hosttest.LanguageModel(t)
+	program, file := hosttest.CutModel(t)
 	ctx, s := t.Context(), harness.Serve(t, "2xH100-80GB")
 	add := func(model, flags string) {
 		command := []string{"models", "add", model, "--kind", "embedding", "--gpus", "1", "--engine", "llama.cpp", "--", program, "-m", file}

@@ -49,7 +49,7 @@ func wantAnswer(t *testing.T, what, response, sign string) {
 func TestLlamaCPPSharesItsContext(t *testing.T) {
 	hosttest.Long(t)
 	t.Parallel()
-	program, file := hosttest.LanguageModel(t)
+	program, file := hosttest.CutModel(t)
 	ctx, s := t.Context(), harness.Serve(t, "1xH100-80GB")
 	setContext := func(tokens string) {
 		s.MustRun("models", "add", "chat", "--gpus", "1", "--engine", "llama.cpp", "--", program, "-m", file, "--port", "$PORT", "-c", tokens, "-t", "1")
