@@ -85,7 +85,8 @@ func TestMakeReport(t *testing.T) {
 	program := filepath.Join(t.TempDir(), "gpupool-report")
 	harness.Run(exec.CommandContext(t.Context(), "go", "build", "-buildvcs=false", "-o", program, "../../../cmd/gpupool-report")).OK(t)
 
-	const oneBusy = "gpu 3 H100-80GB\nprocess 4242 0 - - 2000 0\nabort nvmlDeviceSetMigMode 1"
+	// The PID is above Linux's limit. A lower one may be that of another test's task, which is no foreign process.
+	const oneBusy = "gpu 3 H100-80GB\nprocess 4242424 0 - - 2000 0\nabort nvmlDeviceSetMigMode 1"
 	for name, c := range map[string]struct {
 		mock, fault string
 		code        int
@@ -96,11 +97,11 @@ func TestMakeReport(t *testing.T) {
 			`0 damaged \(of [1-9]\d* judged\), 0 failed; swaps: [1-9]\d* by a wake`,
 			`run-headline .* 0 damaged \(of [1-9]\d* judged\), 0 failed; .*copies, 2 awake at a time`, `headline-good [\d.]+ % of \d+ [\d.]+ % of`,
 		}},
-		"desktop":    {"gpu 1 RTX-4090\nprocess 4242 0 - - 1400 3 graphics", "", 0, []string{"ok run-model", "sleep-kind copy-once", `swaps: [1-9]\d* by a wake`}},
+		"desktop":    {"gpu 1 RTX-4090\nprocess 4242424 0 - - 1400 3 graphics", "", 0, []string{"ok run-model", "sleep-kind copy-once", `swaps: [1-9]\d* by a wake`}},
 		"start":      {"gpu 1 L40S", "STANDIN_FAULT=start", 1, []string{"ok run-kernel", "start failed .*no kernel image", "run-turns not tested"}},
 		"swap":       {"gpu 1 L40S", "STANDIN_FAULT=swap", 1, []string{"ok run-model", "fail run-turns wrong answers after swaps"}},
 		"old-driver": {"gpu 1 L40S\ndriver 570.124.06", "", 1, []string{"fail setup-check .*needs driver 580", "the run ended at setup-check"}},
-		"all-busy":   {"gpu 1 L40S\nprocess 4242 0 - - 600 0", "", 1, []string{"fail setup-check no GPU can be used: GPU 0 is in use"}},
+		"all-busy":   {"gpu 1 L40S\nprocess 4242424 0 - - 600 0", "", 1, []string{"fail setup-check no GPU can be used: GPU 0 is in use"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
