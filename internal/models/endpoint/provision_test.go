@@ -53,7 +53,7 @@ func TestRetryAfterFollowsForecast(t *testing.T) {
 func TestNewHostIsSizedForModelsInUse(t *testing.T) {
 	used := &resolve.Model{ModelSpec: apitype.ModelSpec{Pinned: true}, Scheduling: resolve.Scheduling{Memory: cost.Model{WeightsMiB: 30 << 10}}}
 	e := New(Options{Pool: fullPool{}, Scheduler: schedule.New(schedule.Config{Autoscaled: true}), Autoscaled: true})
-	class := used.Scheduling.Workers.String()
+	class := used.Scheduling.Class.Name
 	e.classes, e.models = map[string]*resolve.Model{class: used}, map[string]*resolve.Model{"used": used, "defined": {Scheduling: resolve.Scheduling{Memory: cost.Model{WeightsMiB: 60 << 10}}}}
 	if gib := e.newHostGPUMiB(class) >> 10; gib <= 30 || gib > 44 {
 		t.Errorf("it asks for %d GiB, want a little more than 30", gib)
