@@ -275,7 +275,8 @@ func (s *Serving) syncEndpoint() {
 	}
 	s.skipped = unusable
 	selectors := selectorsOf(stored)
-	if s.loaded != nil && slices.Equal(s.loaded, all) && reflect.DeepEqual(s.selectors, selectors) {
+	isSame := func(a, b *resolve.Model) bool { return reflect.DeepEqual(a.ModelSpec, b.ModelSpec) }
+	if s.loaded != nil && slices.Equal(s.loaded, all) && slices.EqualFunc(s.selectors, selectors, isSame) {
 		return
 	}
 
