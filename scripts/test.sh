@@ -36,6 +36,14 @@ packages=$(grep -E "$longest" <<<"$packages"; grep -vE "$longest" <<<"$packages"
 watched=
 if [[ -z $short ]]; then watched=$(concurrent <<<"$packages"); fi
 others=$(grep -vxF "${watched:-none}" <<<"$packages" || true)
+# These tests of concurrent packages put much input through one caller. Under the race detector they would take a third
+# of its time, so they run without it.
+bulk='ReleaseHistories|OpenAPIFuzz|OpenAPIFuzzBites|PagesAreBoundedInBytes|ListingIsWholeOrRefused|EachSettingTakesEffect|EachUndoGivesWhatTheUserHadBefore|ArchiveLeavesRoomForTheJournalAndABackup'
+with_bulk=
+if [[ -n $watched ]]; then
+  with_bulk=$(grep -rlE --include='*_test.go' "^func Test($bulk)\(" client internal | xargs -n 1 dirname | sed 's,^,./,')
+  with_bulk=$(go list $with_bulk | grep -xF "$watched" || true)
+fi
 # Long simulations only compute, and have no deadline, so they take the CPU time that the other tests leave.
 simulations=
 if [[ -z $short ]]; then
@@ -51,7 +59,7 @@ skip=${GPUPOOL_TEST_SKIP:-}
 skip_others=$skip
 if [[ -n ${GPUPOOL_TEST_PASSED:-} ]]; then skip_others="${skip:+$skip|}^($GPUPOOL_TEST_PASSED)\$"; fi
 unset GPUPOOL_TEST_PASSED # It is long, and tasks inherit the tests' environment.
-export short atonce toolexec race watched others simulations skip skip_others
+export short atonce toolexec race watched others simulations bulk with_bulk skip skip_others
 
 # All suites share one binary. A suite that runs alone builds it itself, in the same way (test/harness).
 if grep -qE '/(test/e2e/|cmd/gpupool$)' <<<"$packages"; then
@@ -74,7 +82,8 @@ go tool -modfile=tools/go.mod gotestsum --format pkgname --format-hide-empty-pkg
   later=$(mktemp)
   export -n skip_others
   [[ -z $simulations ]] || nice -n 19 go test -json -count 1 -vet=off -timeout 80m -skip "$skip_others" $simulations >"$later" &
-  [[ -z $watched ]] || go test -json -count 1 -vet=off -timeout 30m -skip "$skip" $race $watched || code=1
+  [[ -z $watched ]] || go test -json -count 1 -vet=off -timeout 30m -skip "${skip:+$skip|}^Test($bulk)\$" $race $watched || code=1
+  [[ -z $with_bulk ]] || go test -json -count 1 -vet=off -timeout 30m -skip "$skip_others" -run "^Test($bulk)\$" $with_bulk || code=1
   [[ -z $others ]] || go test -json -count 1 -vet=off -timeout 60m -parallel 4 -skip "$skip_others" -toolexec "$toolexec" $short $atonce $others || code=1
   wait $! || code=1
   cat "$later" && rm -f "${later:?}"
