@@ -7,6 +7,7 @@
 #
 #   GPUPOOL_TEST_LOG=FILE       keeps the output of go test -json
 #   GPUPOOL_TEST_SKIP=REGEXP    leaves out these tests
+#   GPUPOOL_TEST_WITHOUT=REGEXP leaves out these packages
 #   GPUPOOL_TEST_PASSED=A|B|... leaves out these too, except under the race detector (complete-tests.sh)
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -23,6 +24,7 @@ elif [[ -n $short ]]; then
 else
   packages=$(go list ./test/e2e/... $(go list ./... | concurrent) $(grep -rlE 'hosttest\.Long|testing\.Short' --include='*_test.go' client cmd internal | xargs -n 1 dirname | sort -u | sed 's,^,./,'))
 fi
+packages=$(grep -vE "${GPUPOOL_TEST_WITHOUT:-^$}" <<<"$packages")
 
 export GOGC=${GOGC:-400} # Memory for speed, in the compiler and in the tests.
 unset PYTHONDONTWRITEBYTECODE # Each start of Jupyter, Snakemake or an SDK would compile all of it again.

@@ -30,7 +30,7 @@ func (r row) variesMemory() bool {
 		strings.HasPrefix(r.Name, "cluster-128")
 }
 
-// smallTrace stands for the longest rows in CI. It is two hours of the trace, with a quarter of the models.
+// smallTrace stands for the longest rows in make test-long. It is two hours of the trace, with a quarter of the models.
 const smallTrace = "small-trace"
 
 func smallTraceRow() row {

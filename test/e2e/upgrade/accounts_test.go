@@ -46,11 +46,13 @@ func (h tenantHost) as(token, script string) string {
 func TestLiveUpgradeOfTenantsTasks(t *testing.T) {
 	hosttest.Long(t)
 	hosttest.RequireRoot(t, "create Unix accounts")
-	t.Run("with an account", func(t *testing.T) {
-		_, last := buildRelease(t, lastRelease(t).commit)
-		upgradeTenantsTasks(newTenantHost(t, last, ""), "")
-	})
+	_, last := buildRelease(t, lastRelease(t).commit)
+	upgradeTenantsTasks(newTenantHost(t, last, ""), "")
+}
 
+func TestLiveUpgradeFromBeforeAccounts(t *testing.T) {
+	hosttest.Long(t)
+	hosttest.RequireRoot(t, "create Unix accounts")
 	_, old := buildRelease(t, "1082da83") // 0.13.0 is the last release whose tenants had no accounts.
 	for defaultUser, name := range map[string]string{`""`: "root", "nobody": "nobody"} {
 		t.Run(name, func(t *testing.T) { upgradeTenantsTasks(newTenantHost(t, old, "default_user: "+defaultUser), name) })
