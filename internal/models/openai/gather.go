@@ -22,7 +22,7 @@ const (
 	gatherAfter = 250 * time.Millisecond
 )
 
-// engineConn is a connection of package worker/client.
+// engineConn is a connection that has a gather.Conn.
 type engineConn interface {
 	// Gather sleeps, unless data may be left from the last read.
 	Gather(time.Duration)

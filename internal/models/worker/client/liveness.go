@@ -6,6 +6,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/gpupool/gpupool/internal/models/gather"
 )
 
 // A node that loses power or its network closes no connection, and TCP takes minutes to give up. So a worker on another
@@ -100,17 +102,17 @@ func (c *Conn) dialWatched(ctx context.Context, port int) (net.Conn, error) {
 		stop()
 		c.open.Add(-1)
 	})
-	return &watchedConn{gatheringConn: newGatheringConn(conn), heard: &c.heard, forget: forget}, nil
+	return &watchedConn{Conn: gather.NewConn(conn), heard: &c.heard, forget: forget}, nil
 }
 
 type watchedConn struct {
-	*gatheringConn
+	*gather.Conn
 	heard  *atomic.Bool
 	forget func()
 }
 
 func (w *watchedConn) Read(b []byte) (int, error) {
-	n, err := w.gatheringConn.Read(b)
+	n, err := w.Conn.Read(b)
 	if n > 0 {
 		w.heard.Store(true)
 	}

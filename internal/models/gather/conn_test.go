@@ -1,4 +1,4 @@
-package client
+package gather
 
 import (
 	"io"
@@ -14,7 +14,7 @@ import (
 )
 
 // mutedPair returns a connection that has gathered once, and the engine's end of it.
-func mutedPair(t *testing.T) (*gatheringConn, *net.TCPConn) {
+func mutedPair(t *testing.T) (*Conn, *net.TCPConn) {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	unittest.Contains(t, "listen", err, "")
@@ -24,7 +24,7 @@ func mutedPair(t *testing.T) (*gatheringConn, *net.TCPConn) {
 	engine, err := l.Accept()
 	unittest.Contains(t, "accept", err, "")
 	t.Cleanup(func() { _, _ = conn.Close(), engine.Close() })
-	c := newGatheringConn(conn)
+	c := NewConn(conn)
 	_ = c.SetReadDeadline(time.Now().Add(time.Minute)) // Only a fault waits for it.
 	_, _ = io.WriteString(engine, "a")
 	_, err = c.Read(make([]byte, 2))
@@ -71,7 +71,7 @@ func TestNothingGathersWhereDataMayBeLeft(t *testing.T) {
 	near, far := net.Pipe()
 	defer near.Close()
 	go func() { _, _ = io.WriteString(far, "b") }()
-	for c, size := range map[*gatheringConn]int{socket: 1, newGatheringConn(near): 2} {
+	for c, size := range map[*Conn]int{socket: 1, NewConn(near): 2} {
 		_, err := c.Read(make([]byte, size))
 		unittest.Contains(t, "read", err, "")
 		synctest.Test(t, func(t *testing.T) {

@@ -1,4 +1,5 @@
-package client
+// Package gather lets the tokens of a stream gather in its socket, so that a busy gateway can relay several at once.
+package gather
 
 import (
 	"errors"
@@ -15,19 +16,20 @@ import (
 // would otherwise enlarge.
 const mutedBytes = 16 << 10
 
-// gatheringConn is a connection to an engine, in which the gateway can let tokens gather.
+// Conn is a connection to an engine or a remote, in which the gateway can let tokens gather.
 //
 // Go's poller wakes a thread for all data that arrives, even while no goroutine reads it, and that costs as much as the
 // read and the write together. So Gather mutes the socket with SO_RCVLOWAT, until a Read would have to wait.
-type gatheringConn struct {
+type Conn struct {
 	net.Conn
 	socket  syscall.RawConn // nil for a tunnel, such as a pod's port forwarding
 	drained atomic.Bool     // the last Read took all that had arrived
 	muted   atomic.Bool
 }
 
-func newGatheringConn(conn net.Conn) *gatheringConn {
-	c := &gatheringConn{Conn: conn}
+// NewConn wraps a connection.
+func NewConn(conn net.Conn) *Conn {
+	c := &Conn{Conn: conn}
 	if s, ok := conn.(syscall.Conn); ok {
 		c.socket, _ = s.SyscallConn() // It fails only for a zero value.
 	}
@@ -36,7 +38,7 @@ func newGatheringConn(conn net.Conn) *gatheringConn {
 
 // Gather sleeps, unless the last Read may have left data behind, which has then waited already. A tunnel always may,
 // since it returns one frame at a time.
-func (c *gatheringConn) Gather(d time.Duration) {
+func (c *Conn) Gather(d time.Duration) {
 	if c.socket == nil || !c.drained.Load() {
 		return
 	}
@@ -46,7 +48,7 @@ func (c *gatheringConn) Gather(d time.Duration) {
 	time.Sleep(d)
 }
 
-func (c *gatheringConn) Read(b []byte) (n int, err error) {
+func (c *Conn) Read(b []byte) (n int, err error) {
 	wouldWait := true
 	if c.muted.Load() {
 		n, err = c.readWithoutWaiting(b)
@@ -66,7 +68,7 @@ func (c *gatheringConn) Read(b []byte) (n int, err error) {
 // engine with Nagle's algorithm waits for before it sends the rest.
 //
 // It leaves an end of file or a closed connection to the next read, which finds it again. The kernel reports a reset only once.
-func (c *gatheringConn) readWithoutWaiting(b []byte) (n int, err error) {
+func (c *Conn) readWithoutWaiting(b []byte) (n int, err error) {
 	_ = c.socket.Control(func(fd uintptr) {
 		for got := 1; got > 0 && n < len(b); n += max(got, 0) {
 			got, err = unix.Read(int(fd), b[n:])
@@ -79,6 +81,6 @@ func (c *gatheringConn) readWithoutWaiting(b []byte) (n int, err error) {
 }
 
 // setLowWater ignores errors: the connection is closed, or the system lacks the option and wakes the poller as before.
-func (c *gatheringConn) setLowWater(bytes int) {
+func (c *Conn) setLowWater(bytes int) {
 	_ = c.socket.Control(func(fd uintptr) { _ = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_RCVLOWAT, bytes) })
 }
