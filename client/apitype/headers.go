@@ -9,6 +9,8 @@ const (
 	HeaderIncomplete = "Gpupool-Incomplete"
 	// HeaderModel names the target that answers a request to a selector. A stream lacks it if keep-alives came first.
 	HeaderModel = "Gpupool-Model"
+	// HeaderVia lists the remote models that a request has passed, as opaque words, so that servers cannot send it in a circle.
+	HeaderVia = "Gpupool-Via"
 	// HeaderTest says that a request to a model comes from gpupool's own chat.
 	HeaderTest = "Gpupool-Test"
 	// HeaderCertificateExpires is set by /healthz if the server has a TLS certificate. It is a time in RFC 3339.

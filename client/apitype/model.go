@@ -5,7 +5,7 @@ import (
 	"strings"
 )
 
-// ModelSpec defines a served model, a LoRA adapter or a selector. The configuration file uses the same fields.
+// ModelSpec defines a served model, a LoRA adapter, a remote model or a selector. The configuration file uses the same fields.
 //
 // An engine is an inference server process, such as vLLM. Engines run inside a worker, which is a task that holds
 // GPUs. A model is awake (serving), asleep (its weights are in host memory) or cold (it has no engine).
@@ -34,6 +34,8 @@ type ModelSpec struct {
 
 	Base    string `json:"base,omitempty" yaml:"base,omitempty" maxLength:"256" doc:"For a LoRA adapter: the model whose engines load it"`
 	Adapter string `json:"adapter,omitempty" yaml:"adapter,omitempty" format:"no-zero" maxLength:"4096" doc:"For a LoRA adapter: the absolute path of its PEFT directory or GGUF file"`
+
+	URL string `json:"url,omitempty" yaml:"url,omitempty" format:"no-zero" maxLength:"2048" doc:"For a remote model: the base URL of its API. secrets then names its key, upstream_name its name there, and tenants is required" example:"https://api.example.com/v1"`
 
 	Targets  []string       `json:"targets,omitempty" yaml:"targets,omitempty" maxItems:"100" doc:"For a selector: the models, adapters or aliases that answer for it, best first; at most 8 together with split"`
 	Patience string         `json:"patience,omitempty" yaml:"patience,omitempty" format:"span-or-none" maxLength:"32" doc:"For a selector: how much longer a request may wait for a better target; default 5s. With none, it moves on only after a failure"`
@@ -84,6 +86,7 @@ type Model struct {
 	Usage   []ModelUsage `json:"usage,omitempty" doc:"Request and token counts per tenant since the model was added; a tenant sees only its own"`
 	Spec    *ModelSpec   `json:"spec,omitempty" doc:"Its definition; for operators and admins"`
 	Base    string       `json:"base,omitempty" doc:"For a LoRA adapter: its base model"`
+	Remote  bool         `json:"remote,omitempty" doc:"A server elsewhere answers for it, so it is always awake"`
 	Fit     *ModelFit    `json:"fit,omitempty" doc:"Expected memory needs of the model, and which models can share a GPU with it. Returned only to operators and admins, and not in lists"`
 	Fixed   bool         `json:"fixed,omitempty" doc:"It is defined in the configuration file, and changed there"`
 
@@ -112,6 +115,8 @@ type Model struct {
 	JobsInTheWay string `json:"jobs_in_the_way,omitempty" doc:"Set if it is in use, and has no engine because jobs hold the GPUs. It says until when, and names no job"`
 
 	PauseCheck string `json:"pause_check,omitempty" enum:"failed,pending,unchecked,passed" doc:"Whether its answers survive a sleep with requests in flight; the worst result among its engines. Absent if they cannot pause, or none has run"`
+
+	TakesSalt bool `json:"takes_salt,omitempty" doc:"It keeps apart the cached prompts of another gpupool's callers, by their cache_salt"`
 
 	Download *DownloadProgress `json:"download,omitempty" doc:"Present while the server downloads its source"`
 }

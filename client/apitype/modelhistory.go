@@ -31,6 +31,8 @@ type ModelRequest struct {
 	Selector string     `json:"selector,omitempty" doc:"The selector that the request named; model is then the one that it ended with"`
 	Skipped  ModelSkips `json:"skipped,omitempty" doc:"The selector's targets that were passed over or failed it"`
 
+	WentOut string `json:"went_out,omitempty" enum:"requested,cold,full,failing" doc:"Why a remote model got it: as requested, or because a selector's better target was cold, full or failing"`
+
 	TenantCreated time.Time `json:"tenant_created,omitzero" doc:"When its tenant was created, which tells that from a removed one of the same name"`
 
 	Removed bool `json:"removed,omitempty" doc:"Its model has been removed since, although another may have its name; not in the log"`
@@ -98,6 +100,8 @@ type ModelSavings struct {
 
 	KeptHours   float64 `json:"kept_gpu_hours,omitempty" doc:"GPU hours that the models' floor kept from other tasks without using them; they are not saved"`
 	NeededHours float64 `json:"needed_gpu_hours,omitempty" doc:"Estimated GPU hours that the SLOs needed"`
+
+	WentOut map[string]RemoteUsage `json:"went_out,omitempty" doc:"What remote models answered, by the went_out of the request log"`
 }
 
 // ModelReport is the models' part of a Report.

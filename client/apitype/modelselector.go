@@ -43,8 +43,8 @@ func (s ModelSpec) checkSelector() error {
 	switch others := s.fieldsOtherThan("name", "aliases", "tenants", "unlisted", "targets", "patience", "split"); {
 	case !s.IsSelector():
 		return errors.New("patience and split are for a selector, which needs targets: give --targets, best first")
-	case len(s.Command) > 0 || s.Source+s.Base+s.Adapter != "":
-		return errors.New("a selector has targets in place of a command, a source or an adapter: " +
+	case len(s.Command) > 0 || s.Source+s.Base+s.Adapter+s.URL != "":
+		return errors.New("a selector has targets in place of a command, a source, a URL or an adapter: " +
 			"add the model under another name, and then the selector with gpupool models add NAME --targets")
 	case len(others) > 0:
 		return fmt.Errorf("a selector has no engine or parameters of its own, so set %s on its targets", strings.Join(others, ", "))

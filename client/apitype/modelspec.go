@@ -28,11 +28,14 @@ const (
 // MayChat reports whether the model is of the kind chat, or of an unknown kind.
 func (m Model) MayChat() bool { return m.Kind == KindChat || m.Kind == "" }
 
-// CheckForm validates a spec without a server. It must describe a model with an engine, a LoRA adapter or a selector,
-// and its values must be well formed.
+// CheckForm validates a spec without a server. It must describe a model with an engine, a LoRA adapter, a remote
+// model or a selector, and its values must be well formed.
 func (s ModelSpec) CheckForm() error {
 	if s.IsSelector() || s.Patience != "" || len(s.Split) > 0 {
 		return cmp.Or(s.checkNames(), s.checkSelector())
+	}
+	if s.IsRemote() {
+		return cmp.Or(s.checkNames(), s.checkRemote())
 	}
 	if s.MinCopies > s.MaxCopies() {
 		return fmt.Errorf("expected min_copies to be at most copies (%d), got %d", s.MaxCopies(), s.MinCopies)
@@ -73,7 +76,7 @@ func (s ModelSpec) checkKind() error {
 		"strip_params", "default_params", "set_params", "presets")
 	switch {
 	case s.Base == "" && s.Adapter == "":
-		return errors.New("expected the command that starts its engine, such as vllm serve … --port $PORT, or a base and an adapter, or targets; " +
+		return errors.New("expected the command that starts its engine, such as vllm serve … --port $PORT, or a base and an adapter, or targets, or a url; " +
 			"models add also takes a Hugging Face ID such as Qwen/Qwen3-8B, or a GGUF file")
 	case s.Base == "" || s.Adapter == "":
 		return errors.New("a LoRA adapter needs both its base model (--base) and its path (--adapter)")

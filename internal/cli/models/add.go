@@ -21,7 +21,7 @@ func (a *app) modelAdd() *cobra.Command {
 	var from source
 	c := &cobra.Command{
 		Use:   "add {[NAME] SOURCE [-- FLAG...] | NAME -- COMMAND [ARG...]}",
-		Short: "Add a model, a LoRA adapter or a selector, or replace it",
+		Short: "Add a model, a LoRA adapter, a remote model or a selector, or replace it",
 		Args:  cobra.MinimumNArgs(1),
 		Long: `Adds a model behind the endpoint. SOURCE is OWNER/NAME[@REVISION][:QUANTIZATION] or a URL of Hugging
 Face, a GGUF file, a model's directory or a name in Ollama's local store: gpupool downloads it,
@@ -32,15 +32,17 @@ The engine gets this shell's PATH and its CUDA and NCCL settings.
 gpupool checks the program, the files, the secrets and the Unix user. It sizes the engine so that
 several share a GPU; memory flags in COMMAND win. A LoRA adapter has --base and --adapter in place
 of a command. A selector has --targets: each of its requests goes to the first of those models that
-can answer soon, and to the next if that fails.`,
+can answer soon, and to the next if that fails. A remote model has --url: it runs at a provider or
+another site, and takes no GPU.`,
 		Example: `  gpupool models add Qwen/Qwen3-8B
   gpupool models add chat Qwen/Qwen3-8B -- --max-model-len 16384
   gpupool models add small ./small.gguf --ttl 10m
   gpupool models add chat --wait -- vllm serve Qwen/Qwen3-8B --port '$PORT'
   gpupool models add sql --base chat --adapter ./sql-lora
+  gpupool models add cloud --url https://HOST/v1 --upstream-name NAME --secret KEY --for lab
   gpupool models add auto --targets big,small`,
 		PreRunE: func(c *cobra.Command, args []string) (err error) {
-			if flags.spec.Base == "" && flags.spec.Adapter == "" && !flags.spec.IsSelector() { // It has an engine of its own.
+			if flags.spec.Adapter == "" && flags.spec.HasEngines() {
 				if from, args, err = splitSource(args, c.ArgsLenAtDash()); err != nil {
 					return err
 				}
@@ -79,11 +81,11 @@ func (a *app) addModel(ctx context.Context, api *client.Client, s apitype.ModelS
 	var notes strings.Builder
 	defer fmt.Fprint(a.Err, &notes) // Notes follow the answer.
 	passShellEnv(&notes, host, &s)
-	if before.ID == s.Name && before.Spec != nil && len(s.Tenants) == 0 && len(before.Spec.Tenants) > 0 {
+	if before.ID == s.Name && before.Spec != nil && len(s.Tenants) == 0 && !before.Spec.IsOpen() {
 		s.Tenants = before.Spec.Tenants
 		fmt.Fprintf(&notes, "note: it stays restricted to %s; models set --unset for opens it to all tenants\n", strings.Join(s.Tenants, ", "))
 	}
-	if !s.IsSelector() {
+	if s.NeedsEngine() {
 		keepRaisedContext(before, &s)
 	}
 	m, err := api.PutModel(ctx, s)

@@ -25,6 +25,9 @@ func (a *app) editCommand(ctx context.Context, api *client.Client, before apityp
 		return cmdenv.Usagef("%s is a selector and has no engine of its own: change one of its targets (%s), or replace it with gpupool models add",
 			old.Name, strings.Join(old.AllTargets(), ", "))
 	}
+	if old.IsRemote() && (len(given) > 0 || from != source{}) {
+		return cmdenv.Usagef("%s is a remote model and has no engine here: replace it with gpupool models add", old.Name)
+	}
 	if old.Base != "" || len(given) > 0 && !onlyFlags && from == (source{}) { // A whole command stands for itself.
 		return nil
 	}

@@ -36,6 +36,7 @@ func (m *modelFlags) register(c *cobra.Command) {
 		cmdenv.FlagGroups: `Engine: engine kind user dir secret health stop-command
 Container and placement: image volume network pool node-selector
 LoRA adapters: base adapter
+Remote models: url
 Selectors: targets patience split
 Replicas and SLOs: copies parallel unloads first-token next-token
 Timeouts: start-timeout wait-timeout stall-timeout
@@ -49,6 +50,7 @@ Requests and the model list: default param preset strip upstream-name context-le
 	f.BoolVar(&s.FP8, "fp8", false, "quantise the weights to FP8 as they load (vLLM and SGLang); it changes outputs")
 	f.StringVar(&s.Base, "base", "", "for a LoRA adapter: the model whose engines load it")
 	f.StringVar(&s.Adapter, "adapter", "", "for a LoRA adapter: its PEFT directory, GGUF file or Hugging Face ID")
+	f.StringVar(&s.URL, "url", "", "for a remote model: the base URL of its API, such as https://HOST/v1")
 	f.StringSliceVar(&s.Targets, "targets", nil, "for a selector: the models that answer for it, best first, such as big,small")
 	f.StringVar(&s.Patience, "patience", "", "for a selector: the extra wait that a better target is worth, or none (default 5s)")
 	f.StringSliceVar(&m.split, "split", nil, "for a selector: a model that goes first for a share of the conversations, MODEL=PERCENT")
@@ -62,13 +64,13 @@ Requests and the model list: default param preset strip upstream-name context-le
 	f.StringVar(&m.stopCommand, "stop-command", "", "shell command that stops the engine; $PORT and $PID are filled in")
 	f.StringSliceVar(&s.Aliases, "alias", nil, "all other names of the model, such as a,b; replaces earlier ones")
 	f.StringArrayVarP(&s.Env, "env", "e", nil, "environment of the engine: KEY=VALUE, or KEY to pass on yours")
-	f.StringSliceVar(&s.Secrets, "secret", nil, "environment from a secret of tenant models: NAME, or VARIABLE=NAME")
+	f.StringSliceVar(&s.Secrets, "secret", nil, "environment from a secret of tenant models: NAME, or VARIABLE=NAME; with --url, its key")
 	f.StringVar(&s.Health, "health", "", "path that returns 200 once the engine is ready, or none (default /health)")
 	f.BoolVar(&s.Pinned, "pinned", false, "keep it awake")
 	f.StringSliceVar(&s.Unloads, "unloads", nil, "models that must leave the GPUs before it starts, even if all would fit")
 	f.StringVar(&m.copies, "copies", "", "replicas that may be awake, added when slots or KV cache are full; 2..8 keeps two awake (default 1)")
 	f.IntVar(&s.Parallel, "parallel", 0, "concurrent requests for each replica (default: the engine's own limit)")
-	f.StringSliceVar(&s.Tenants, "for", nil, "tenants that may use it (default: all; for an adapter, those of its base)")
+	f.StringSliceVar(&s.Tenants, "for", nil, "tenants that may use it, or '*' (default: all; for an adapter, those of its base; required with --url)")
 	f.StringVar(&s.FirstToken, "first-token", "", "TTFT SLO (default 10s)")
 	f.StringVar(&s.NextToken, "next-token", "", "inter-token latency SLO (default 100ms)")
 	f.StringVar(&s.TTL, "ttl", "", "stop its engines after this long without requests (default: when their memory is needed)")
@@ -80,7 +82,7 @@ Requests and the model list: default param preset strip upstream-name context-le
 	f.BoolVar(&s.Unlisted, "unlisted", false, "leave it out of /v1/models")
 	f.IntVar(&s.ContextLength, "context-length", 0,
 		"raise the context to this many tokens, if gpupool chose it; otherwise only cap the length that /v1/models lists")
-	f.StringVar(&s.UpstreamName, "upstream-name", "", "model name to send to the engine (default: the one that it lists)")
+	f.StringVar(&s.UpstreamName, "upstream-name", "", "model name to send to the engine or the remote (default: the one that it lists)")
 	f.StringSliceVar(&s.StripParams, "strip", nil, "parameter to remove from each request")
 	f.StringArrayVar(&m.defaults, "default", nil, "parameter for each request that lacks it: KEY=JSON, or KEY=TEXT")
 	f.StringArrayVar(&m.params, "param", nil, "parameter to set in each request: KEY=JSON, or KEY=TEXT")

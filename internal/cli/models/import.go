@@ -120,7 +120,7 @@ func (a *app) importModels(ctx context.Context, path string, flags importFlags) 
 		}
 	}
 	for _, m := range config.Models {
-		if m.Spec.Tenants = flags.tenants; !m.Spec.IsSelector() {
+		if m.Spec.Tenants = flags.tenants; m.Spec.NeedsEngine() {
 			m.Spec.Pool = flags.pool
 			m.Spec.User = flags.user
 			m.Spec.Env = slices.Concat(shellEnv, m.Spec.Env)

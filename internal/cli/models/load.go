@@ -146,7 +146,7 @@ func (a *app) unloadModels(ctx context.Context, api *client.Client, names []stri
 			return err
 		}
 		for _, m := range models {
-			if m.Base == "" && !m.IsSelector() && (m.Spec == nil || !m.Spec.StaysAwake()) { // Skip pinned models, and those without engines.
+			if m.HasEngines() && (m.Spec == nil || !m.Spec.StaysAwake()) {
 				names = append(names, m.ID)
 			}
 		}

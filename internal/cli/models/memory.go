@@ -17,6 +17,9 @@ func memoryColumn(m apitype.Model, gpus []apitype.ModelGPU) string {
 	if m.Base != "" { // A LoRA adapter lives in its base model's engines.
 		return "in " + m.Base
 	}
+	if m.Remote {
+		return "remote"
+	}
 	sum := int64(0)
 	for _, g := range gpus {
 		for _, e := range g.Engines {

@@ -152,7 +152,7 @@ func showWarmUp(w io.Writer, all []apitype.Model) {
 	var warm, starting, cold int
 	for _, m := range all {
 		switch {
-		case m.Base != "" || m.AliasOf != "" || m.IsSelector(): // These have no engines of their own.
+		case m.AliasOf != "" || !m.HasEngines():
 		case m.State != "cold":
 			warm++
 		case slices.ContainsFunc(m.Copies, func(c apitype.ModelCopy) bool { return c.StartS > 0 }):
@@ -312,6 +312,8 @@ func specRows(m apitype.Model) (rows [][]string) {
 	switch {
 	case s == nil:
 		return nil
+	case s.IsRemote():
+		rows = [][]string{{"URL", s.URL}}
 	case s.Base != "":
 		rows = [][]string{{"Base", s.Base}, {"Adapter", s.Adapter}}
 	default:
@@ -322,7 +324,7 @@ func specRows(m apitype.Model) (rows [][]string) {
 	}
 	for _, row := range [][]string{
 		{"Source", cmp.Or(s.Source, latestRevision(m).Spec.Source)}, {"Command", strings.Join(s.Command, " ")},
-		{"User", m.RunsAs}, {"Image", s.Image}, {"Volumes", strings.Join(s.Volumes, ", ")}, {"Directory", s.Dir}, {"Secrets", strings.Join(s.Secrets, ", ")},
+		{"Upstream name", s.UpstreamName}, {"User", m.RunsAs}, {"Image", s.Image}, {"Volumes", strings.Join(s.Volumes, ", ")}, {"Directory", s.Dir}, {"Secrets", strings.Join(s.Secrets, ", ")},
 		{"Idle TTL", s.TTL}, {"Start timeout", s.StartTimeout}, {"Wait timeout", s.WaitTimeout}, {"Stall timeout", s.StallTimeout}, {"For", strings.Join(s.Tenants, ", ")},
 		{"Strips", strings.Join(s.StripParams, ", ")}, {"Unloads", strings.Join(s.Unloads, ", ")}, {"Node selector", work.FormatSelector(s.NodeSelector)},
 	} {
@@ -340,7 +342,7 @@ func specRows(m apitype.Model) (rows [][]string) {
 		rows = append(rows, []string{"Presets", fieldText(*s, "presets")})
 	}
 	for _, line := range fitLines(m.Fit) {
-		rows = append(rows, []string{"Memory", line})
+		rows = append(rows, []string{map[bool]string{false: "Memory", true: "Remote"}[m.Remote], line})
 	}
 	for _, warning := range fit.Warnings {
 		if warning != m.Reason {

@@ -63,7 +63,7 @@ func showHistory(w io.Writer, all []apitype.ModelHistoryEntry, _ bool) {
 			from.Revision = r.Commit[:min(len(r.Commit), 12)]
 			source = from.String()
 		}
-		said := slices.DeleteFunc([]string{r.Spec.Image, source, r.Spec.Adapter, strings.Join(r.Spec.Targets, ",")}, func(word string) bool { return word == "" })
+		said := slices.DeleteFunc([]string{r.Spec.Image, source, r.Spec.Adapter, r.Spec.URL, strings.Join(r.Spec.Targets, ",")}, func(word string) bool { return word == "" })
 		rows = append(rows, []string{
 			fmt.Sprint(r.Number), state, created, cmp.Or(r.Cause, "–"), cmp.Or(strings.Join(r.Changed, ", "), "–"),
 			format.List(append(said, r.Spec.Command...), " ", shellWord),

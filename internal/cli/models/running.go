@@ -70,7 +70,7 @@ stays awake, and for the last requests of a model that was removed. models show 
 }
 
 func canUnload(m apitype.Model) bool {
-	return m.Base == "" && !m.IsSelector() && m.Spec != nil && !m.Spec.StaysAwake()
+	return m.HasEngines() && m.Spec != nil && !m.Spec.StaysAwake()
 }
 
 // forceUnload ends the requests of the named models, or of all that can be unloaded if none is named.
@@ -110,6 +110,8 @@ func (a *app) forceUnload(ctx context.Context, api *client.Client, names []strin
 
 func stateAfterForce(m apitype.Model) string {
 	switch {
+	case m.Remote:
+		return "it takes new ones"
 	case m.Base != "":
 		return "its base model goes on"
 	case m.Spec != nil && m.Spec.StaysAwake():

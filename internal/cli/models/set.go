@@ -65,7 +65,7 @@ func (a *app) setModel(ctx context.Context, api *client.Client, c *cobra.Command
 	switch {
 	case err != nil:
 		return err
-	case cmdenv.IsNotFound(lookupErr) && !onlyFlags && (len(given.Command) > 0 || given.Base+given.Source != "" || given.IsSelector()): // Add it.
+	case cmdenv.IsNotFound(lookupErr) && !onlyFlags && (len(given.Command) > 0 || given.Base+given.Source+given.URL != "" || given.IsSelector()): // Add it.
 		if err := finishModelSpec(&given); err != nil {
 			return err
 		}
@@ -220,7 +220,9 @@ func modelUpdate(flags *pflag.FlagSet, before apitype.Model, given apitype.Model
 	}
 	aliasPresets(&u.Spec)
 	u.Spec.Env = mergeEntries(old.Env, given.Env, splitVariable)
-	u.Spec.Secrets = mergeEntries(old.Secrets, given.Secrets, work.SplitSecret)
+	if !old.IsRemote() { // That has one key, which a new one replaces.
+		u.Spec.Secrets = mergeEntries(old.Secrets, given.Secrets, work.SplitSecret)
+	}
 	u.Spec.SetParams = merged(old.SetParams, given.SetParams)
 	u.Spec.DefaultParams = merged(old.DefaultParams, given.DefaultParams)
 	u.Spec.Presets = mergedPresets(old.Presets, given.Presets)

@@ -14,7 +14,7 @@ import (
 
 // passShellEnv passes this shell's toolchain and Hugging Face variables to an engine that runs on this machine.
 func passShellEnv(notes io.Writer, host apitype.ModelHost, s *apitype.ModelSpec) {
-	if s.Base != "" || s.Image != "" || s.IsSelector() {
+	if !s.HasEngines() || s.Image != "" {
 		return
 	}
 	name := func(entry string) string {

@@ -321,12 +321,11 @@ func (s *savings) modelSummaryLines() []string {
 		}
 		return fmt.Sprintf("%s would have held %s: %s saved.", name, gpuHours(hours), saving)
 	}
-	return []string{
+	return slices.Concat([]string{
 		// Judged counts the requests that were checked against the SLOs, and Good those that met them.
 		fmt.Sprintf("Models held %s GPU hours. Good requests: %s of %d streamed or failed.",
 			gpuHours(m.HeldHours), cmp.Or(percent(float64(m.Good), float64(m.Judged)), "none"), m.Judged),
 		fmt.Sprintf("The models needed %s GPU hours for their SLOs (an estimate).%s", gpuHours(m.NeededHours), kept),
 		compareWith("Dedicated GPUs", m.DedicatedHours), compareWith("Static packing", m.StaticHours),
-		"", "Tasks, among which the models' workers count the same on both sides:",
-	}
+	}, remoteLines(m.WentOut), []string{"", "Tasks, among which the models' workers count the same on both sides:"})
 }

@@ -89,7 +89,9 @@ func (p *planner) matchModels(specs []apitype.ModelSpec, log *workload.RequestLo
 	var missing, foreign []string
 	used, bases = map[string]bool{}, map[string]bool{}
 	for _, name := range log.Names {
-		if i := findModel(specs, name); i >= 0 {
+		if i := findModel(specs, name); i >= 0 && specs[i].IsRemote() {
+			foreign = append(foreign, name)
+		} else if i >= 0 {
 			used[specs[i].Name] = true
 			bases[specs[i].Base] = true
 		} else if p.Config != "" && p.Prometheus == "" && !workload.IsRemote(name) { // Servers also remember removed models.

@@ -234,7 +234,7 @@ func warmest(targets []string, outlookOf selector.Outlooks) string {
 
 func (g *selectorGateway) queue(now work.Time, r *selectedRequest, target string, skipped []selector.Skip) {
 	r.Model = parseNumericName(target)
-	g.conversations.Record(now, r.turn, target)
+	g.conversations.Record(now, r.turn, target, false /* isRemote */)
 	if r.Previous == "" {
 		g.wishes.Add(now, skipped, r.Patience)
 	}

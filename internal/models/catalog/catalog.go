@@ -60,7 +60,7 @@ func Find(all []Model, name string) *Model {
 func VisibleTo(tenant string, all []Model) map[string]bool {
 	visible := map[string]bool{}
 	for _, def := range all {
-		visible[def.Name] = tenant == "" || len(def.Tenants) == 0 || slices.Contains(def.Tenants, tenant)
+		visible[def.Name] = tenant == "" || def.IsFor(tenant)
 	}
 	for _, def := range all {
 		if def.Base != "" && len(def.Tenants) == 0 && tenant != "" {

@@ -133,6 +133,9 @@ func Revise(now work.Time, old *Model, candidate Model, cause string) (next Mode
 		next.AdoptFiles(candidate.Definition)
 		next.Prepared = candidate.Prepared
 	}
+	if next.IsRemote() { // No engine will try it. The server has asked the remote instead.
+		next.History, _ = next.History.Mark(next.History.Latest().Number, revision.Proven, "")
+	}
 	next.keepDropped(h)
 	return next, isNew
 }

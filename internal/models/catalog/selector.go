@@ -22,9 +22,9 @@ func Owner(all []Model, name string) *Model {
 }
 
 // SameForm reports whether one definition can stand in for another: both have engines, or are adapters of one base, or are
-// selectors. A change of form begins a new history.
+// remote, or are selectors. A change of form begins a new history.
 func (def *Definition) SameForm(other *Definition) bool {
-	return def.Base == other.Base && def.IsSelector() == other.IsSelector()
+	return def.Base == other.Base && def.IsSelector() == other.IsSelector() && def.IsRemote() == other.IsRemote()
 }
 
 // With returns the models as they are once some have been added or replaced.

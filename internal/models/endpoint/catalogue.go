@@ -8,6 +8,7 @@ import (
 
 	"github.com/agnivade/levenshtein"
 
+	"github.com/gpupool/gpupool/internal/models/remote"
 	"github.com/gpupool/gpupool/internal/models/resolve"
 )
 
@@ -15,6 +16,7 @@ import (
 type Catalogue struct {
 	All           []*resolve.Model // sorted by name
 	byNameOrAlias map[string]*resolve.Model
+	remotes       map[string]*remote.Remote // by name
 }
 
 func newCatalogue(all []*resolve.Model) *Catalogue {
@@ -57,12 +59,7 @@ func (c *Catalogue) FindTarget(name, tenant string) *resolve.Model {
 
 // FirstTarget returns the best of a selector's targets that the tenant may use, or the zero value.
 func (c *Catalogue) FirstTarget(selector *resolve.Model, tenant string) Target {
-	for _, name := range selector.Targets {
-		if m := c.FindTarget(name, tenant); m != nil {
-			return Target{name, m}
-		}
-	}
-	return Target{}
+	return (&Selection{Selector: selector, Tenant: tenant}).FirstTarget(c)
 }
 
 // SimilarNames suggests the names most like an unknown one, among those that the tenant may use.

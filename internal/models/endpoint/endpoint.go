@@ -120,8 +120,9 @@ type Endpoint struct {
 	fresh            map[work.TaskID]bool // workers that started under this endpoint
 	dirty            map[*workerLink]bool // workers whose desired state must be sent again
 	tickets          map[event.RequestID]*Ticket
-	cachedMachineMiB map[string]int64 // by host name, the last reliable figure of host memory for engines
-	switches         uint64           // number of engine starts and wakes
+	sentOut          map[event.RequestID]*Ticket // those of remote models
+	cachedMachineMiB map[string]int64            // by host name, the last reliable figure of host memory for engines
+	switches         uint64                      // number of engine starts and wakes
 	control          *control.Controller
 	began            time.Time // see now
 	steppedAt        work.Time // of the last step
@@ -146,6 +147,7 @@ func New(o Options) *Endpoint {
 		workers:          map[work.TaskID]*workerLink{},
 		dirty:            map[*workerLink]bool{},
 		tickets:          map[event.RequestID]*Ticket{},
+		sentOut:          map[event.RequestID]*Ticket{},
 		cachedMachineMiB: map[string]int64{},
 		loading:          map[string]bool{},
 		answers:          map[string]answers{},
@@ -261,6 +263,7 @@ func (e *Endpoint) runInLoopAndWait(f func()) {
 func (e *Endpoint) ReplaceModels(all []*resolve.Model) {
 	c := newCatalogue(all)
 	before := e.Catalogue()
+	e.connectRemotes(c, before)
 	// Publish the catalogue only after the update below is queued, so that the loop knows a model before its first
 	// request.
 	defer e.catalogue.Store(c)
@@ -281,9 +284,9 @@ func (e *Endpoint) ReplaceModels(all []*resolve.Model) {
 	})
 }
 
-// setModels gives the scheduler the base models, leaving out LoRA adapters and selectors.
+// setModels gives the scheduler the base models, leaving out LoRA adapters, remote models and selectors.
 func (e *Endpoint) setModels(all []*resolve.Model) {
-	all = slices.DeleteFunc(slices.Clone(all), func(m *resolve.Model) bool { return m.Base != "" || m.Unprepared || m.IsSelector() })
+	all = slices.DeleteFunc(slices.Clone(all), func(m *resolve.Model) bool { return !m.HasEngines() || m.Unprepared })
 	e.models, e.classes = map[string]*resolve.Model{}, map[string]*resolve.Model{}
 	for _, m := range all {
 		e.models[m.Name] = m

@@ -21,6 +21,9 @@ type answers struct {
 
 // Answered reports that an engine has answered the request in full, on a route.
 func (t *Ticket) Answered(from Engine, route string) {
+	if from.Remote != nil { // It sees its own answers and failures.
+		return
+	}
 	t.e.runInLoop(func() {
 		if !slices.Contains(engine.ProbeRoutes(), route) {
 			route = t.e.answers[t.Model.Name].route
@@ -33,6 +36,9 @@ func (t *Ticket) Answered(from Engine, route string) {
 
 // Failed reports that an engine has failed the request, and returns whether another replica could take it.
 func (t *Ticket) Failed(from Engine, failure string) (hasPeer bool) {
+	if from.Remote != nil {
+		return false
+	}
 	t.e.runInLoopAndWait(func() {
 		if m := t.Model; m.Base != "" && m.Unproven { // The adapter is the likelier cause.
 			a := t.e.answers[m.Name]

@@ -44,7 +44,9 @@ func (q *progressQueue) take() (reports []progressReport) {
 func (t *Ticket) Progress(tokens int, buffered time.Duration) {
 	e, isFirst := t.e, !t.progressed
 	t.progressed = true
-	t.tokens.Add(int64(tokens))
+	if t.tokens.Add(int64(tokens)); t.isRemote.Load() {
+		return
+	}
 	waiting := e.progress.add(progressReport{e.now(), event.TokensGenerated{Request: t.arrival.Request, Tokens: tokens, Buffered: buffered}})
 	if !isFirst && waiting < progressBatch {
 		return

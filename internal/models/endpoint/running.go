@@ -25,20 +25,22 @@ type Sender struct {
 // runsOn reports whether a client's request is with an engine of a model. An adapter's counts for its base model too.
 func (t *Ticket) runsOn(model string) bool {
 	isOfModel := t.Model.Name == model || t.Model.EngineName() == model
-	return isOfModel && t.worker != nil && t.Sender.Cancel != nil
+	return isOfModel && t.isDispatched() && t.Sender.Cancel != nil
 }
 
 // runsFor reports whether a request to a selector is with an engine.
 func (t *Ticket) runsFor(selector string) bool {
-	return t.selection != nil && t.selection.Selector.Name == selector && t.worker != nil
+	return t.selection != nil && t.selection.Selector.Name == selector && t.isDispatched()
 }
+
+func (t *Ticket) isDispatched() bool { return t.worker != nil || t.isRemote.Load() }
 
 // RunningRequests lists a model's running requests, the oldest first. A tenant of "" means all.
 func (e *Endpoint) RunningRequests(model, tenant string) []apitype.RunningRequest {
 	all := []apitype.RunningRequest{}
 	e.runInLoopAndWait(func() {
 		now := time.Now()
-		for _, t := range e.tickets { // map order is irrelevant: sorted below
+		for t := range e.allTickets {
 			if (t.runsOn(model) || t.runsFor(model)) && (tenant == "" || tenant == t.arrival.Tenant) {
 				all = append(all, apitype.RunningRequest{
 					ID: t.Sender.RequestID, Model: t.Model.Name, Tenant: t.arrival.Tenant, Key: t.arrival.Key, KeyName: t.Sender.KeyName,
@@ -54,7 +56,7 @@ func (e *Endpoint) RunningRequests(model, tenant string) []apitype.RunningReques
 // EndRequests cancels a model's running requests, and returns how many there were. The model may have been removed.
 func (e *Endpoint) EndRequests(model string) (n int) {
 	e.runInLoopAndWait(func() {
-		for _, t := range e.tickets { // map order is irrelevant: the iterations are independent
+		for t := range e.allTickets {
 			if t.runsOn(model) {
 				t.Sender.Cancel(ErrEnded)
 				n++

@@ -6,6 +6,7 @@ import (
 	"math"
 	"slices"
 	"sync/atomic"
+	"time"
 
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/resolve"
@@ -29,8 +30,29 @@ type Selection struct {
 	Tenant   string // whose models may answer; "" means all
 	Turn     selector.Turn
 
+	// MayLeave reports whether the request may go to a remote model. Any goroutine may call it. With nil, it may.
+	MayLeave func(*resolve.Model) bool
+
 	OnlyCounts   bool // it counts tokens, so it follows its conversation but is no turn of it
 	StoresScopes bool // the owner of the ticket handles ErrNewScope
+}
+
+// FindTarget is Catalogue.FindTarget for this request.
+func (s *Selection) FindTarget(all *Catalogue, name string) *resolve.Model {
+	if m := all.FindTarget(name, s.Tenant); m != nil && (!m.IsRemote() || s.MayLeave == nil || s.MayLeave(m)) {
+		return m
+	}
+	return nil
+}
+
+// FirstTarget returns the best of the targets that may answer, or the zero value.
+func (s *Selection) FirstTarget(all *Catalogue) Target {
+	for _, name := range s.Selector.Targets {
+		if m := s.FindTarget(all, name); m != nil {
+			return Target{name, m}
+		}
+	}
+	return Target{}
 }
 
 // Choice is the target that a request has now.
@@ -86,10 +108,10 @@ func (t *Ticket) options() selector.Request {
 	if m := all.Find(s.Selector.Name, ""); m != nil && m.IsSelector() {
 		s.Selector = m
 	}
-	s.firstModel = all.FirstTarget(s.Selector, s.Tenant).Name
+	s.firstModel = s.FirstTarget(all).Name
 	r := selector.Request{Order: selector.Order(s.Selector.Targets, s.Selector.Split, s.bucket), Previous: s.previous}
 	r.Order = slices.DeleteFunc(r.Order, func(name string) bool {
-		return all.FindTarget(name, s.Tenant) == nil || slices.Contains(s.tried, name)
+		return s.FindTarget(all, name) == nil || slices.Contains(s.tried, name)
 	})
 	r.Patience, _ = s.Selector.ParsePatience() // The server has checked it.
 	if t.arrival.Backlog {
@@ -155,7 +177,7 @@ func (t *Ticket) choose() bool {
 // setTarget changes the model of a ticket that is not queued. It reports false if that model has just been removed.
 func (t *Ticket) setTarget(name string, r selector.Request, skipped []selector.Skip) bool {
 	s, e, now := t.selection, t.e, t.e.now()
-	m := e.Catalogue().FindTarget(name, s.Tenant)
+	m := s.FindTarget(e.Catalogue(), name)
 	if m == nil {
 		return false
 	}
@@ -173,7 +195,7 @@ func (t *Ticket) setTarget(name string, r selector.Request, skipped []selector.S
 	t.arrival.Movable = len(others) > 0 && r.Patience >= 0 && !s.hasMoved
 
 	if !s.OnlyCounts {
-		e.conversations.Record(now, s.Turn, name)
+		e.conversations.Record(now, s.Turn, name, m.IsRemote())
 	}
 	if isNew := !slices.Contains(r.Order, s.previous); isNew {
 		e.wishes.Add(now, skipped, r.Patience)
@@ -194,6 +216,9 @@ func (e *Endpoint) outlookBy(ask func(work.Time, string) schedule.Outlook, targe
 	m := e.Catalogue().FindTarget(target, "")
 	if m == nil || e.isUnready(m) {
 		return schedule.Outlook{Wait: math.MaxInt64, Failing: true}
+	}
+	if r := e.Catalogue().Remote(m.Name); r != nil {
+		return r.Outlook(time.Now())
 	}
 	return e.withHolds(m.EngineName(), ask(e.now(), m.EngineName()))
 }

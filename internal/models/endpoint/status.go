@@ -28,7 +28,7 @@ func (e *Endpoint) StatusesOf(isWanted func(name string) bool) (all map[string]a
 	e.runInLoopAndWait(func() {
 		switches = e.switches
 		// Count the requests. Each has a ticket, and counts as running once it has been given an engine.
-		for _, t := range e.tickets { // map order is irrelevant: a sum
+		for t := range e.allTickets {
 			s := all[t.Model.Name]
 			s.State = string(phase.Cold)
 			if t.engineDelivered {
@@ -39,9 +39,15 @@ func (e *Endpoint) StatusesOf(isWanted func(name string) bool) (all map[string]a
 			all[t.Model.Name] = s
 		}
 		workers := e.indexWorkers()
-		for _, m := range e.Catalogue().All {
-			if !m.IsSelector() && isWanted(m.Name) {
-				all[m.Name] = e.withState(m, workers.of(m), all[m.Name])
+		catalogue := e.Catalogue()
+		for _, m := range catalogue.All {
+			switch s := all[m.Name]; {
+			case m.IsSelector() || !isWanted(m.Name):
+			case m.IsRemote():
+				s.State, s.Reason = string(phase.Awake), catalogue.Remote(m.Name).Failure()
+				all[m.Name] = s
+			default:
+				all[m.Name] = e.withState(m, workers.of(m), s)
 			}
 		}
 	})

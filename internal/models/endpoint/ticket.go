@@ -12,6 +12,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/engine"
 	"github.com/gpupool/gpupool/internal/models/phase"
+	"github.com/gpupool/gpupool/internal/models/remote"
 	"github.com/gpupool/gpupool/internal/models/resolve"
 	"github.com/gpupool/gpupool/internal/models/schedule/event"
 )
@@ -30,6 +31,7 @@ type Ticket struct {
 	reply     chan reply
 	buffering atomic.Bool
 	tokens    atomic.Int64 // reported by Progress
+	isRemote  atomic.Bool  // it has gone out, and has not finished
 	selection *selection   // nil unless the request is to a selector
 
 	// WhileQueued is called now and then by WaitForEngine, which returns its error. It may be nil.
@@ -53,6 +55,10 @@ type reply struct {
 
 // Engine is where a request must be sent.
 type Engine struct {
+	// For a remote model, only these are set. WhyRemote is apitype.ModelRequest.WentOut.
+	Remote    *remote.Remote
+	WhyRemote string
+
 	URL    string // without a trailing slash
 	Kind   string
 	Key    string
@@ -154,6 +160,10 @@ func (t *Ticket) queue() {
 	if t.selection != nil && !t.selectTarget() {
 		return
 	}
+	if t.Model.IsRemote() {
+		t.sendOut()
+		return
+	}
 	if m := t.e.models[t.arrival.Model]; m != nil && len(m.Secrets) > 0 && !t.e.hasEngine(m.Name) {
 		if _, err := t.e.secretsOf(m); err != nil { // Fail now, before another model is evicted for a start that cannot succeed.
 			t.e.failureByModel[m.Name] = err.Error()
@@ -227,9 +237,9 @@ func (t *Ticket) respond(r reply) {
 	}
 }
 
-// HasEngine reports whether the request's model has an engine that is starting, asleep or awake.
+// HasEngine reports whether the request's model is remote, or has an engine that is starting, asleep or awake.
 func (t *Ticket) HasEngine() (has bool) {
-	t.e.runInLoopAndWait(func() { has = t.e.hasEngine(t.Model.EngineName()) })
+	t.e.runInLoopAndWait(func() { has = t.Model.IsRemote() || t.e.hasEngine(t.Model.EngineName()) })
 	return has
 }
 
@@ -253,6 +263,10 @@ func (t *Ticket) Finish() { t.e.runInLoop(t.withdraw) }
 
 // withdraw takes the request from the scheduler. It runs in the loop.
 func (t *Ticket) withdraw() {
+	if t.isRemote.Swap(false) {
+		delete(t.e.sentOut, t.arrival.Request)
+		return
+	}
 	t.releaseAdapter()
 	delete(t.e.tickets, t.arrival.Request)
 	t.e.step(event.RequestFinished{Request: t.arrival.Request})

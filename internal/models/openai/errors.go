@@ -23,8 +23,9 @@ type Error struct {
 	Message    string
 	RetryAfter time.Duration // when a retry may succeed; 0 if waiting does not help
 
-	fromEngine bool
-	cause      string // see logCause
+	fromEngine  bool
+	mayBeBilled bool   // by a remote, so no other remote gets the request
+	cause       string // see logCause
 }
 
 func (e *Error) Error() string { return e.Message }
@@ -179,6 +180,8 @@ func isContextOverflow(text string) bool {
 	case has("maximum context length"), has("longer than the maximum model length"): // vLLM
 		return true
 	case has("exceeds the max_model_len"), has("greater than max_model_len"): // vLLM, for Responses and for max_tokens
+		return true
+	case has("prompt is too long"): // Anthropic
 		return true
 	case has("max_completion_tokens is too large"): // SGLang, if they exceed the context
 		return true

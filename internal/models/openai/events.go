@@ -298,6 +298,9 @@ func (f *eventFilter) observe(data []byte) bool {
 	x.usage.count(e.Message)
 	x.usage.count(e.Response.tokenCounts)
 	x.indexResponseID(e.Response.ID)
+	if e.Type == "response.completed" || e.Type == "response.incomplete" {
+		x.indexItems(skimField(data, `"response"`))
+	}
 	f.trackEnd(e)
 	// llama.cpp reports each choice's token count when that choice ends. Add them up.
 	if f.ended && e.Choices != nil {

@@ -21,6 +21,9 @@ import (
 
 // send is one attempt on an engine.
 func (x *exchange) send(ctx context.Context, e endpoint.Engine) error {
+	if e.Remote != nil {
+		return x.forwardRemote(ctx, e)
+	}
 	if err := x.checkEngine(ctx, e); err != nil {
 		return err
 	}
@@ -53,10 +56,7 @@ func (x *exchange) forward(ctx context.Context, e endpoint.Engine) (err error) {
 	if err != nil {
 		return err
 	}
-	target := x.path
-	if target == "/v2/rerank" && list.dialect.RerankV1Only {
-		target = "/v1/rerank"
-	}
+	target := x.enginePath()
 	if x.r.URL.RawQuery != "" {
 		target += "?" + x.r.URL.RawQuery
 	}
@@ -73,6 +73,14 @@ func (x *exchange) forward(ctx context.Context, e endpoint.Engine) (err error) {
 	}
 	defer func() { _ = resp.Body.Close() }() // readAhead may have replaced it.
 	return x.handleResponse(ctx, e, resp)
+}
+
+// enginePath is the request's path in the dialect of its engine.
+func (x *exchange) enginePath() string {
+	if x.path == "/v2/rerank" && x.engineDialect.RerankV1Only {
+		return "/v1/rerank"
+	}
+	return x.path
 }
 
 // awaitTurn waits until a llama.cpp has a slot and room for the request. A selector may move the request meanwhile. The

@@ -21,6 +21,7 @@ import (
 	"github.com/gpupool/gpupool/internal/fsutil"
 	"github.com/gpupool/gpupool/internal/models/cachescope"
 	"github.com/gpupool/gpupool/internal/models/endpoint"
+	"github.com/gpupool/gpupool/internal/models/remote"
 	"github.com/gpupool/gpupool/internal/models/resolve"
 	"github.com/gpupool/gpupool/internal/models/schedule/event"
 )
@@ -38,7 +39,9 @@ type Caller struct {
 	IsInvalid    func() bool // the key has expired, or was rotated or revoked, so a waiting request must not start; may be nil
 	IsRevoked    func() bool // a running answer must end too; may be nil
 
-	Call cachescope.Call // set by the gateway, for each request
+	// The gateway sets these, for each request.
+	Call       cachescope.Call
+	relayedFor string // see noteRelayedScope
 
 	// The limits of an inference key. Zero values mean none.
 	Models                             []string // names or aliases
@@ -141,6 +144,9 @@ func (x *exchange) routeByPath() error {
 	}
 	if x.model.IsSelector() {
 		return notForSelectors(x.model)
+	}
+	if x.model.IsRemote() && !remote.Relays(x.path) && !x.isHealthOrMetrics() {
+		return notForRemotes(x.model)
 	}
 	// Metrics reveal all tenants' activity, so they need access to all models.
 	permittedMetricsRead := x.path == "/metrics" && x.isHealthOrMetrics() && x.caller.AllModels

@@ -3,7 +3,6 @@ package openai
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"io"
 	"net/http"
 	"slices"
@@ -11,6 +10,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/models/endpoint"
 	"github.com/gpupool/gpupool/internal/models/engine"
+	"github.com/gpupool/gpupool/internal/models/remote"
 	"github.com/gpupool/gpupool/internal/models/resolve"
 )
 
@@ -20,6 +20,7 @@ type listing struct {
 	contextLength int      // tokens; 0 means unknown
 	dialect       engine.Dialect
 	model         *resolve.Model
+	remote        *remote.Facts // nil unless the model is remote
 }
 
 // listings caches the listing of each engine, and keeps the latest one of each model.
@@ -66,21 +67,9 @@ func fetchListing(ctx context.Context, e endpoint.Engine) (list *listing, cachea
 	if err != nil || resp.StatusCode == http.StatusServiceUnavailable {
 		return list, false
 	}
-	var models struct {
-		Data []struct {
-			ID            string `json:"id"`
-			OwnedBy       string `json:"owned_by"`
-			MaxModelLen   int    `json:"max_model_len"` // vLLM and SGLang
-			ContextLength int    `json:"context_length"`
-			Meta          struct {
-				Context int `json:"n_ctx"`
-			} `json:"meta"` // llama.cpp
-		} `json:"data"`
-	}
-	_ = json.Unmarshal(body, &models) // Many engines have no such route.
-	for _, m := range models.Data {
+	for _, m := range engine.ParseListing(body) {
 		list.names = append(list.names, m.ID)
-		list.contextLength = cmp.Or(list.contextLength, m.MaxModelLen, m.ContextLength, m.Meta.Context)
+		list.contextLength = cmp.Or(list.contextLength, m.ContextTokens())
 		list.dialect = cmp.Or(list.dialect, engine.DialectOf("", m.OwnedBy))
 	}
 	return list, true
@@ -92,6 +81,9 @@ func (g *Gateway) ContextLength(name string) int {
 	m := g.baseOf(name)
 	if m == nil {
 		return 0
+	}
+	if r := g.Endpoint.Catalogue().Remote(m.Name); r != nil {
+		return r.Known().Listed.ContextTokens()
 	}
 	g.listings.mu.Lock()
 	defer g.listings.mu.Unlock()

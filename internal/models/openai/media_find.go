@@ -96,8 +96,15 @@ func members(valid []byte) iter.Seq2[string, []byte] {
 	}
 }
 
-// mayNameMedia rules out nearly every request without media, in one pass over its quotes.
+// mayNameMedia rules out nearly every request without media.
 func mayNameMedia(valid []byte) bool {
+	return hasField(valid, func(name string) bool {
+		return name == "source" || name == "uuid" || mediaFamily(name) != "" || topMediaFamily(name) != ""
+	})
+}
+
+// hasField reports whether an object has a matching field at any depth, in one pass over its quotes.
+func hasField(valid []byte, matches func(name string) bool) bool {
 	for {
 		start := bytes.IndexByte(valid, '"')
 		if start < 0 {
@@ -108,7 +115,7 @@ func mayNameMedia(valid []byte) bool {
 		if valid = bytes.TrimLeft(valid[end:], " \t\r\n"); valid[0] != ':' {
 			continue
 		}
-		if name := fieldName(quoted); name == "source" || name == "uuid" || mediaFamily(name) != "" || topMediaFamily(name) != "" {
+		if matches(fieldName(quoted)) {
 			return true
 		}
 	}
@@ -191,7 +198,7 @@ func (f *mediaFinder) parts(value []byte, depth int) {
 			f.parts(field, depth+1)
 		case name == "source" && (strings.Contains(f.x.path, "/messages") || isImage(value)): // Elsewhere it is the client's metadata.
 			f.source(field, isText(value), depth+1)
-		case name == "uuid" && string(field) != "null" && f.x.kind().Isolation.TrustsMediaUUID:
+		case name == "uuid" && string(field) != "null" && (f.x.kind().Isolation.TrustsMediaUUID || f.x.model.IsRemote()):
 			f.add(field, mediaEdit{text: f.x.scoped(field)})
 		}
 	}

@@ -40,7 +40,7 @@ func (x *exchange) relay(resp *http.Response) error {
 	}
 	// Simple servers send JSON without a type, or as text.
 	isJSON := readable && (strings.Contains(mediaType, "json") || mediaType == "" || mediaType == "text/plain")
-	namesTarget := isJSON && x.selection != nil // That takes the whole document.
+	namesTarget := isJSON && x.rename.target != nil // That takes the whole document.
 	if namesTarget && resp.ContentLength < 0 && !x.req.stream {
 		if whole, err := x.readAhead(resp, maxHeldBody); err != nil {
 			return errors.Join(errEngineLost, err)
@@ -88,6 +88,7 @@ func (x *exchange) relayDocument(resp *http.Response, streamBegun bool) error {
 // observeDocument accounts for a whole response, and returns it as the client gets it.
 func (x *exchange) observeDocument(body []byte) []byte {
 	x.indexResponse(body) // For the Responses API, record the ID of this response.
+	x.indexItems(body)
 	x.usage.countDocument(body)
 	return x.rename.document(body)
 }
@@ -279,6 +280,9 @@ func (*chunkFilter) takeTokens() int { return 0 }
 // finish also records the token usage of a JSON response. It parses the whole document if that was kept and is valid,
 // and otherwise searches the tail for a usage field.
 func (f *chunkFilter) finish(out []byte) ([]byte, bool) {
+	if f.isJSON && !f.truncated {
+		f.exchange.indexItems(f.tail)
+	}
 	if f.isJSON && (f.truncated || !f.exchange.usage.countDocument(f.tail)) {
 		f.exchange.usage.countTail(f.tail)
 	}

@@ -177,6 +177,11 @@ func (x *exchange) prepare() (arrival event.RequestArrived, err error) {
 		return arrival, err
 	}
 	m := x.model
+	if m.IsRemote() {
+		if err := x.checkForRemote(parseErr); err != nil {
+			return arrival, err
+		}
+	}
 	if isPooling(m.Kind) && generatesText(x.path) { // Its owner has said so. Any other kind may be a wrong guess.
 		return arrival, wrongKind(m, apitype.KindChat)
 	}
@@ -194,6 +199,7 @@ func (x *exchange) prepare() (arrival event.RequestArrived, err error) {
 			return arrival, err
 		}
 	}
+	x.noteRelayedScope()
 	if x.selection != nil {
 		x.keepOriginal()
 	}

@@ -2,6 +2,7 @@ package openai
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"io"
@@ -105,11 +106,15 @@ func (x *exchange) rewrite(e endpoint.Engine, list *listing) (payload, error) {
 	body := object{fields: map[string]json.RawMessage{}, order: q.json.order}
 	maps.Copy(body.fields, q.json.fields)
 	kind.SetTarget(body.fields, x.upstreamName(e, list), e.Adapter, e.LoRA)
-	if x.rename = newRenamer(body.text("model"), q.model); x.selection != nil {
-		x.rename.target = jsonString(q.model)
+	if x.rename = newRenamer(body.text("model"), q.model); x.selection != nil || list.remote != nil {
+		x.rename.target = jsonString(cmp.Or(q.model, x.modelInPath))
 	}
 	if q.json.fields != nil {
-		x.isolate(body, kind.Isolation)
+		if list.remote != nil {
+			x.addressRemote(body, list.remote)
+		} else {
+			x.isolate(body, kind.Isolation)
+		}
 		if x.slot != nil {
 			body.fields["id_slot"] = json.RawMessage(strconv.Itoa(*x.slot))
 		}
@@ -184,7 +189,10 @@ func (x *exchange) requestUsage(body object) bool {
 // quotes are escaped.
 type renamer struct {
 	from, to [][]byte
-	target   []byte // of a selector, as JSON. Its client cannot know who has answered, so this replaces any name.
+
+	// target replaces any name, and is JSON. A selector's client cannot know who has answered, and a provider answers for an
+	// alias with the name of a snapshot.
+	target []byte
 }
 
 func newRenamer(upstream, requested string) (r renamer) {

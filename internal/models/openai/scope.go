@@ -32,15 +32,26 @@ func (c Caller) ownKey() string {
 
 // TenantScope identifies the callers who share the prefix cache of a llama.cpp. It is stored.
 func (c Caller) TenantScope() string {
-	if c.AllModels {
+	if c.isOperatorsOwn() {
 		return cachescope.Operators
 	}
-	return Caller{Tenant: c.Tenant, TenantCreated: c.TenantCreated}.CacheScope()
+	return Caller{Tenant: c.Tenant, TenantCreated: c.TenantCreated, relayedFor: c.relayedFor}.CacheScope()
+}
+
+// isOperatorsOwn reports whether the prompt is an operator's, and not just sent with an operator's token.
+func (c Caller) isOperatorsOwn() bool { return c.AllModels && c.relayedFor == "" }
+
+// noteRelayedScope makes each salt of another gpupool a scope of its own, also on the engines that ignore a salt. That server's
+// tenants all come with one key.
+func (x *exchange) noteRelayedScope() {
+	if salt := x.req.json.fields[cachescope.SaltField]; salt != nil && len(x.hops()) > 0 {
+		x.caller.relayedFor = fmt.Sprintf(" %.16x", sha256.Sum256(salt))
+	}
 }
 
 // CacheScope identifies the callers who share any other prefix cache. It is stored.
 func (c Caller) CacheScope() string {
-	return fmt.Sprintf("%q %d %q", c.Tenant, c.TenantCreated, c.ownKey())
+	return fmt.Sprintf("%q %d %q", c.Tenant, c.TenantCreated, c.ownKey()) + c.relayedFor
 }
 
 // scoped replaces a value of the client's by one that nobody outside its scope can produce. vLLM takes a salt of at most
@@ -102,16 +113,20 @@ func (x *exchange) base() *resolve.Model {
 	return x.model
 }
 
+// takesSalt reports whether the request's route keeps the prompts of different salts apart.
+func (x *exchange) takesSalt(rules engine.Isolation) bool {
+	if pools(x.path) {
+		return rules.SaltsPooling && readsPrompt(x.path)
+	}
+	return rules.SaltsGeneration && !takesUploads(x.path) && readsPrompt(x.path)
+}
+
 // isolate changes a JSON body so that the request shares nothing with those of other scopes.
 func (x *exchange) isolate(body object, rules engine.Isolation) {
 	for _, name := range rules.IDFields {
 		delete(body.fields, name)
 	}
-	takesSalt := rules.SaltsGeneration && !takesUploads(x.path)
-	if pools(x.path) {
-		takesSalt = rules.SaltsPooling
-	}
-	if !takesSalt || !readsPrompt(x.path) {
+	if !x.takesSalt(rules) {
 		return
 	}
 	if _, isPreset := x.req.preset(x.model, x.modelInPath)[cachescope.SaltField]; !isPreset && !x.model.DecidesCacheSalt() {
@@ -132,7 +147,7 @@ func (x *exchange) describeCall() {
 	if !m.MarksChats || q.json.fields == nil {
 		return
 	}
-	if c.AllModels {
+	if c.isOperatorsOwn() {
 		c.Call.Tagged = x.needsTag(m) && addTag(q.json, !c.Call.Unmarked)
 	} else {
 		c.Call.HasTag = hasTag(q.raw)

@@ -66,15 +66,15 @@ func notForSelectors(m *resolve.Model) *Error {
 // routeSelector replaces x.model, which is a selector, by its first target or by the one that stores a response.
 func (x *exchange) routeSelector(stored storedResponse) error {
 	m, all, tenant := x.model, x.gateway.Endpoint.Catalogue(), x.caller.scope()
-	s := &selection{Selection: endpoint.Selection{Selector: m, Tenant: tenant}, isBound: stored.ID != ""}
+	s := &selection{Selection: endpoint.Selection{Selector: m, Tenant: tenant, MayLeave: x.mayLeave}, isBound: stored.ID != ""}
 	if !selectorServes(x.path) || x.req.json.fields == nil && responseID(x.path) == "" {
 		return notForSelectors(m)
 	}
 	if s.isBound {
-		if s.target = storingTarget(all, m, tenant, stored.Model); s.target.Model == nil {
+		if s.target = s.storingTarget(all, stored.Model); s.target.Model == nil {
 			return responseNotFound(stored.ID, "model "+m.Name)
 		}
-	} else if s.target = all.FirstTarget(m, tenant); s.target.Model == nil {
+	} else if s.target = s.FirstTarget(all); s.target.Model == nil {
 		return noTarget(m)
 	}
 	x.selection, x.model, x.req.model = s, s.target.Model, s.target.Name
@@ -82,10 +82,10 @@ func (x *exchange) routeSelector(stored storedResponse) error {
 }
 
 // storingTarget returns the target of a selector that has the name in a stored response, or else another name of that model.
-func storingTarget(all *endpoint.Catalogue, m *resolve.Model, tenant, name string) (found endpoint.Target) {
-	owner := all.FindTarget(name, tenant)
-	for _, target := range m.AllTargets() {
-		if owner != nil && all.FindTarget(target, tenant) == owner && (found.Model == nil || target == name) {
+func (s *selection) storingTarget(all *endpoint.Catalogue, name string) (found endpoint.Target) {
+	owner := s.FindTarget(all, name)
+	for _, target := range s.Selector.AllTargets() {
+		if owner != nil && s.FindTarget(all, target) == owner && (found.Model == nil || target == name) {
 			found = endpoint.Target{Name: target, Model: owner}
 		}
 	}
@@ -239,15 +239,20 @@ func (x *exchange) isFinal(reason string, e *Error) bool {
 	return reason == "" || c.IsFirst && (isMistake || len(x.ruledOut(e)) == len(c.Others))
 }
 
-// ruledOut returns the other targets that would fail the request as the present one has: those whose context is no longer.
+// ruledOut returns the other targets that must not get the request after an error: those whose context is no longer than the one
+// that was too short, and remotes if one may have billed it.
 func (x *exchange) ruledOut(e *Error) []string {
-	if e.Code != codeContextLength {
+	if e.Code != codeContextLength && !e.mayBeBilled {
 		return nil
 	}
 	c, all := x.ticket.Choice(), x.gateway.Endpoint.Catalogue()
 	tooShort := x.gateway.contextOf(c.Model)
 	return slices.DeleteFunc(slices.Clone(c.Others), func(name string) bool {
-		other := x.gateway.contextOf(all.FindTarget(name, ""))
+		m := all.FindTarget(name, "")
+		if e.mayBeBilled {
+			return m == nil || !m.IsRemote()
+		}
+		other := x.gateway.contextOf(m)
 		return other == 0 || other > tooShort
 	})
 }

@@ -31,7 +31,8 @@ type storedResponse struct {
 	Worker uint64 `json:"worker"`
 	Engine string `json:"engine,omitempty"`
 
-	Selector string `json:"selector,omitempty"` // that its request named
+	Selector string   `json:"selector,omitempty"` // that its request named
+	Items    []string `json:"items,omitempty"`    // the IDs in its output, by which a remote would find those
 
 	began time.Time // when its request arrived; not stored
 }
@@ -75,7 +76,7 @@ func (s *storedIndex) load(dir string) error {
 	for line := range bytes.Lines(lines) {
 		r := &storedResponse{}
 		if json.Unmarshal(line, r) == nil { // A crash may have torn a line.
-			s.byID[r.ID] = r
+			s.enter(r)
 			s.log = append(s.log, r)
 		}
 	}
@@ -135,12 +136,19 @@ func (g *Gateway) Flush() { _ = g.stored.writes.Flush(context.Background()) } //
 // index enters responses into the map, and returns their lines for the file. The caller holds s.mu.
 func (s *storedIndex) index(responses []*storedResponse) (lines []byte) {
 	for _, r := range responses {
-		s.byID[r.ID] = r
+		s.enter(r)
 		line, _ := json.Marshal(r) // It holds nothing that could fail.
 		// The newline comes first, so that an entry is never joined to a line that a crash has torn.
 		lines = append(append(lines, '\n'), line...)
 	}
 	return lines
+}
+
+func (s *storedIndex) enter(r *storedResponse) {
+	s.byID[r.ID] = r
+	for _, id := range r.Items {
+		s.byID[id] = r
+	}
 }
 
 // disown gives a tenant's responses to removedTenant, and also those of requests that arrived before removedAt.
@@ -305,14 +313,36 @@ func (x *exchange) indexResponse(document []byte) {
 // indexResponseID records the caller's scope as the owner of a new response. It must be called before the client can
 // learn the ID.
 func (x *exchange) indexResponseID(id string) {
-	const maxID = 256
-	if id == "" || x.indexed {
+	if id != "" && !x.indexed {
+		x.indexed = true
+		x.addStored(id, nil)
+	}
+}
+
+// indexItems records the owner of the items in a remote's finished response; see checkItems.
+func (x *exchange) indexItems(document []byte) {
+	const maxItems = 1000
+	if !x.model.IsRemote() || !isResponsesPath(x.path) {
 		return
 	}
-	x.indexed = true
+	o, _ := parseObject(document) // Anything else has no items.
+	var items []string
+	for item := range skimElements(o.fields["output"]) {
+		if id := memberText(item, "id"); id != "" && len(id) <= maxStoredID && len(items) < maxItems {
+			items = append(items, id)
+		}
+	}
+	if id := o.text("id"); id != "" && items != nil {
+		x.addStored(id, items)
+	}
+}
+
+const maxStoredID = 256
+
+func (x *exchange) addStored(id string, items []string) {
 	if !isResponsesPath(x.path) ||
 		responseID(x.path) != "" || // The request is about an existing response.
-		len(id) > maxID ||
+		len(id) > maxStoredID ||
 		string(x.req.json.fields["store"]) == "false" { // The client asked not to store it.
 		return
 	}
@@ -330,6 +360,7 @@ func (x *exchange) indexResponseID(id string) {
 		began:  x.usage.Began,
 
 		Selector: x.usage.Selector,
+		Items:    items,
 	}, x.gateway.warnOfUnsavedResponse)
 }
 

@@ -10,7 +10,7 @@ import (
 // endsWithConnection reports whether a response has neither a length nor chunks, as with Python's http.server. A crash of
 // its engine then looks like its end.
 func endsWithConnection(resp *http.Response) bool {
-	return resp.ContentLength < 0 && len(resp.TransferEncoding) == 0
+	return resp.ProtoMajor < 2 && resp.ContentLength < 0 && len(resp.TransferEncoding) == 0
 }
 
 // claimsAnswer reports whether a response says that the model has answered.

@@ -23,6 +23,8 @@ type Usage struct {
 	Selector, Target string
 	Skipped          apitype.ModelSkips
 
+	WentOut string // see apitype.ModelRequest
+
 	PromptTokens, OutputTokens int
 	CachedTokens               int // the part of PromptTokens that the engine found in its prefix cache, if it says
 	Began                      time.Time

@@ -17,11 +17,11 @@ import (
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 )
 
-// Model is a resolved model: one with engines of its own, a LoRA adapter of such a model, or a selector. It is immutable:
-// many goroutines share it, and package archtest refuses an assignment to its fields outside this package.
+// Model is a resolved model: one with engines of its own, a LoRA adapter of such a model, a remote model or a selector.
+// It is immutable: many goroutines share it, and package archtest refuses an assignment to its fields outside this package.
 //
 // An adapter has no engines, so of Scheduling it has only its base model's class, and nothing of Launching. A selector
-// has only its ModelSpec.
+// has only its ModelSpec, and a remote model only Routing.
 type Model struct {
 	Routing
 	Scheduling Scheduling
@@ -105,13 +105,31 @@ func (m *Routing) EngineName() string { return cmp.Or(m.Base, m.Name) }
 
 // AllowsTenant reports whether the model's own list admits a tenant. The tenant "" may use all.
 func (m *Routing) AllowsTenant(tenant string) bool {
-	return tenant == "" || len(m.Tenants) == 0 || slices.Contains(m.Tenants, tenant)
+	return tenant == "" || m.IsFor(tenant)
 }
 
 // DecidesCacheSalt reports whether the model's definition sets or strips the salt, and so shares a cache on purpose.
 func (m *Routing) DecidesCacheSalt() bool {
 	_, isSet := m.SetParams[cachescope.SaltField]
 	return isSet || slices.Contains(m.StripParams, cachescope.SaltField)
+}
+
+// KeepsSalts reports whether the salts of the requests to one of the model's names stay different.
+func (m *Routing) KeepsSalts(name string) bool {
+	_, isPreset := m.Presets[name][cachescope.SaltField]
+	return !isPreset && !m.DecidesCacheSalt()
+}
+
+// NeedsSalt reports whether a remote model has several tenants, who must not share the remote's prefix cache.
+func (m *Routing) NeedsSalt() bool {
+	isOfOne := !m.IsOpen() && len(slices.Compact(slices.Clone(m.Tenants))) <= 1
+	return m.IsRemote() && !isOfOne && !m.DecidesCacheSalt()
+}
+
+// UnsaltedAdvice is for a model with NeedsSalt whose remote takes no salt.
+func (m *Routing) UnsaltedAdvice() string {
+	return "the remote takes no " + cachescope.SaltField + ", so its tenants could confirm guesses of each other's prompts there: " +
+		"give each tenant a model with a key of its own, or if they trust each other, add --param " + cachescope.SaltField + "=shared"
 }
 
 // IsPlainName reports whether a name is the model's own, or an alias that answers as that does.
@@ -136,7 +154,7 @@ func (m *Routing) UnpinFlags() string {
 
 // publicUnpin is the model's entry in work.Floor.Unpins, or "". Every job's owner may see that.
 func (m *Routing) publicUnpin() string {
-	if !m.StaysAwake() || len(m.Tenants) > 0 {
+	if !m.StaysAwake() || !m.IsOpen() {
 		return ""
 	}
 	return m.Name + " " + m.UnpinFlags()

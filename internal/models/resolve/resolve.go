@@ -80,6 +80,13 @@ func Resolve(in Inputs) (_ *Model, err error) {
 	if def.IsSelector() { // It has no command, no files and no memory.
 		return &Model{ModelSpec: def.ModelSpec}, nil
 	}
+	if def.IsRemote() { // Nor has this.
+		rm := &Model{ModelSpec: def.ModelSpec, ListedKind: def.Kind, ListedContext: def.ContextLength}
+		if _, err = def.BaseURL(); err == nil {
+			rm.TTFTLimit, rm.ITLLimit, err = def.Objectives()
+		}
+		return rm, err
+	}
 	if err := def.CheckForm(); err != nil {
 		return nil, Invalid(def.Name, err)
 	}

@@ -18,6 +18,7 @@ type Outlook struct {
 	Failing bool          // the model waits out a backoff, or its engines are suspects
 	Awake   bool          // it has an awake engine, which may be full
 	Coming  bool          // an engine is starting or waking, or requests wait for one
+	Remote  bool          // it runs elsewhere, so it has no queue here, and Wait is all that is known
 	Overdue bool          // that start or wake should have ended by now, or has stalled
 
 	// These are set only if the model is neither awake nor coming.

@@ -107,10 +107,13 @@ func (c *Conversations) Previous(now work.Time, t Turn) string {
 	return ""
 }
 
-// Record notes the target of a turn.
-func (c *Conversations) Record(now work.Time, t Turn, target string) {
+// Record notes the target of a turn. A remote one does not keep the conversation, whose next turn is like a first.
+func (c *Conversations) Record(now work.Time, t Turn, target string, isRemote bool) {
 	if t.Messages == 0 {
 		return
+	}
+	if isRemote {
+		target = ""
 	}
 	next := &lastTurn{Conversation: t.Conversation, target: target, at: now, firstMessages: t.Messages, messages: t.Messages}
 	if len(t.Prefixes) > 0 {

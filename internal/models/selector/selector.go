@@ -90,8 +90,9 @@ func (r Request) compare(outlooks []schedule.Outlook, previous int) int {
 }
 
 // Move returns another target for a request that is still queued for its present one, and why, or "". Estimates can be
-// wrong, so after a long wait it takes the best target that needs none. It chooses again if its target has begun to fail,
-// or may hang in its start: on one GPU, no other target can be awake beside that.
+// wrong, so after a long wait it takes the best target that needs none. A remote takes over once the patience has run
+// out, because it keeps no conversation. Move chooses again if the target has begun to fail, or may hang in its start: on one
+// GPU, no other target can be awake beside that.
 func Move(r Request, present string, queuedFor time.Duration, outlookOf Outlooks) (target, reason string) {
 	r.Order = slices.DeleteFunc(slices.Clone(r.Order), func(name string) bool { return name == present })
 	if len(r.Order) == 0 {
@@ -103,13 +104,17 @@ func Move(r Request, present string, queuedFor time.Duration, outlookOf Outlooks
 			return target, Failing
 		}
 	}
-	if r.Patience < 0 || queuedFor < margin {
+	if r.Patience < 0 || queuedFor < r.Patience {
 		return "", ""
 	}
-	if i := slices.IndexFunc(r.Order, func(name string) bool { return outlookOf(name).Admits }); i >= 0 {
+	takesOver := func(name string) bool {
+		o := outlookOf(name)
+		return o.Admits && queuedFor >= margin || o.Remote && !o.Failing && o.Wait < own.Wait
+	}
+	if i := slices.IndexFunc(r.Order, takesOver); i >= 0 {
 		return r.Order[i], Queued
 	}
-	if own.Overdue {
+	if own.Overdue && queuedFor >= margin {
 		target, _ = Choose(r, outlookOf)
 		if other := outlookOf(target); !other.Failing && own.Wait-other.Wait > margin {
 			return target, Queued

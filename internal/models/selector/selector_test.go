@@ -123,8 +123,8 @@ func TestBucketsAreEvenAndDifferBySelector(t *testing.T) {
 func TestConversations(t *testing.T) {
 	var c Conversations
 	turn := func(key uint64, messages int) Turn { return Turn{Conversation{"chat", "ann", key}, messages, nil} }
-	c.Record(at(0), turn(1, 2), "a")
-	c.Record(at(0), turn(1, 4), "b")
+	c.Record(at(0), turn(1, 2), "a", false)
+	c.Record(at(0), turn(1, 4), "b", false)
 	unittest.Equal(t, "a follow-up", c.Previous(at(time.Hour), turn(1, 6)), "b")
 	unittest.Equal(t, "a regenerated answer", c.Previous(at(0), turn(1, 4)), "b")
 	unittest.Equal(t, "another chat with that opening", c.Previous(at(0), turn(1, 2)), "")
@@ -132,7 +132,7 @@ func TestConversations(t *testing.T) {
 	unittest.Equal(t, "another scope", c.Previous(at(0), Turn{Conversation{"chat", "bob", 1}, 6, nil}), "")
 	unittest.Equal(t, "after an hour", c.Previous(at(time.Hour+time.Second), turn(1, 6)), "")
 	for key := range uint64(maxConversations) {
-		c.Record(at(0), turn(key+2, 1), "a")
+		c.Record(at(0), turn(key+2, 1), "a", false)
 	}
 	unittest.Equal(t, "the oldest and the next", c.Previous(at(0), turn(1, 6))+","+c.Previous(at(0), turn(2, 3)), ",a")
 	unittest.Equal(t, "remembered", len(c.byID), maxConversations)
@@ -147,7 +147,7 @@ func TestEachConversationKeepsAKeyOfItsOwn(t *testing.T) {
 		send := func(prefixes []uint64) uint64 {
 			turn := Turn{Conversation{"chat", "ann", prefixes[0]}, 2*len(prefixes) - 1, prefixes}
 			turn.Key = c.Identify(at(0), turn)
-			c.Record(at(0), turn, "a")
+			c.Record(at(0), turn, "a", false)
 			return turn.Key
 		}
 		examples := []uint64{1, 2, 3}[:1+random.IntN(3)]

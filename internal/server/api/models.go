@@ -263,6 +263,8 @@ func withAliases(models []apitype.Model) []apitype.Model {
 					AliasOf:       m.ID,
 					Base:          m.Base,
 					Targets:       m.Targets,
+					Remote:        m.Remote,
+					TakesSalt:     m.TakesSalt,
 					Kind:          m.Kind,
 					State:         m.State,
 					Reason:        m.Reason,
@@ -299,7 +301,7 @@ func (s *modelAPI) putModel(ctx context.Context, in *struct {
 	DryRun bool `query:"dry_run" doc:"Only check the model"`
 	Body   apitype.ModelSpec
 }) (*response[apitype.Model], error) {
-	if in.Body.Base == "" && !in.Body.IsSelector() { // These run in the images of other models.
+	if in.Body.HasEngines() {
 		if err := s.CheckContainer(work.Container{Image: in.Body.Image}); err != nil {
 			return nil, work.Forbiddenf("%s", err)
 		}

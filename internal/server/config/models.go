@@ -20,8 +20,8 @@ func modelChecker() func(string, *apitype.ModelSpec) error {
 		}
 		_, _, sloErr := m.Objectives()
 		_, sizeErr := work.ParseGPUs(cmp.Or(m.GPUs, "1"))
-		// An entry is a model with a command, a LoRA adapter of a base model, or a selector. CheckForm validates each.
-		hasDefinition := m.Base+m.Adapter+m.Source+m.Patience != "" || len(m.Command)+len(m.AllTargets()) > 0
+		// An entry is a model with a command, a LoRA adapter, a remote model or a selector. CheckForm validates each.
+		hasDefinition := m.Base+m.Adapter+m.Source+m.URL+m.Patience != "" || len(m.Command)+len(m.AllTargets()) > 0
 		switch {
 		case m.Name == "":
 			return keyErrorf(key+".name", "expected the name that requests use")
@@ -32,7 +32,7 @@ func modelChecker() func(string, *apitype.ModelSpec) error {
 		case hasDefinition && m.CheckForm() != nil:
 			return keyErrorf(key, "%v", m.CheckForm())
 		case !hasDefinition:
-			return keyErrorf(key+".command", "expected the program that runs model %s, such as [vllm, serve, …, --port, $PORT], or a source", m.Name)
+			return keyErrorf(key+".command", "expected the program that runs model %s, such as [vllm, serve, …, --port, $PORT], or a source, or a url", m.Name)
 		case hub.CheckSource(m.Source) != nil:
 			return keyErrorf(key+".source", "%v", hub.CheckSource(m.Source))
 		case sloErr != nil || sizeErr != nil:

@@ -43,7 +43,9 @@ func (c Config) tenantPatterns() (warnings []string) {
 		}
 	}
 	for _, m := range c.Models {
-		check("tenants of model "+m.Name, m.Tenants)
+		if !m.IsOpen() {
+			check("tenants of model "+m.Name, m.Tenants)
+		}
 	}
 	return slices.Compact(warnings)
 }

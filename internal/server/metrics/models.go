@@ -130,7 +130,7 @@ func (m *Metrics) SetModels(all map[string]apitype.Model, switches uint64) {
 	}
 	states, waiting := map[string]int{}, 0
 	for name, x := range all { // map order is irrelevant: sums, and a series for each
-		if !x.IsSelector() { // It has the state of a target.
+		if !x.IsSelector() && !x.Remote { // These have no state of their own.
 			states[x.State]++
 		}
 		waiting += x.Waiting

@@ -2,8 +2,9 @@ package modelhistory
 
 import (
 	"maps"
-	"slices"
 	"time"
+
+	"github.com/gpupool/gpupool/client/apitype"
 )
 
 // maxRemovals bounds the removals that are older than any span.
@@ -18,7 +19,7 @@ type removal struct {
 func (r removal) covers(t time.Time) bool { return !r.at.IsZero() && !t.After(r.at) }
 
 func (r removal) allowed(tenant string) bool {
-	return len(r.tenants) == 0 || slices.Contains(r.tenants, tenant)
+	return apitype.ModelSpec{Tenants: r.tenants}.IsFor(tenant)
 }
 
 // NoteRemoval records that a model is gone, and who could use it. It drops its lengths, which say nothing about a new one.

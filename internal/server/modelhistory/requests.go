@@ -87,6 +87,10 @@ func (h *History) Add(c openai.Caller, u openai.Usage, base string) {
 		r.Verdict = "good"
 		day.Good++
 	}
+	if u.WentOut != "" && r.Prompt+r.Answer > 0 {
+		out := apitype.RemoteUsage{Requests: 1, Prompt: int64(r.Prompt), Answer: int64(r.Answer)}
+		addSavings(day, apitype.ModelSavings{WentOut: map[string]apitype.RemoteUsage{u.WentOut: out}})
+	}
 	if u.Error == "" {
 		h.ledger.LastUsed[base] = now
 	}
@@ -133,6 +137,7 @@ func entryOf(c openai.Caller, u openai.Usage, now time.Time) apitype.ModelReques
 
 		Selector: u.Selector,
 		Skipped:  u.Skipped,
+		WentOut:  u.WentOut,
 	}
 	if u.Disconnected {
 		r.Status, r.Cause = "left", ""

@@ -215,8 +215,14 @@ func addSavings(sum *apitype.ModelSavings, x apitype.ModelSavings) {
 	sum.NeededHours += x.NeededHours
 	sum.StaticHours += x.StaticHours
 	sum.DedicatedHours += x.DedicatedHours
-	sum.Judged += x.Judged // requests evaluated against the SLOs
-	sum.Good += x.Good     // those that met the SLOs
+	sum.Judged += x.Judged          // requests evaluated against the SLOs
+	sum.Good += x.Good              // those that met the SLOs
+	for why, u := range x.WentOut { // map order is irrelevant: sums
+		if sum.WentOut == nil {
+			sum.WentOut = map[string]apitype.RemoteUsage{}
+		}
+		sum.WentOut[why] = sum.WentOut[why].Plus(u)
+	}
 }
 
 // Report adds up the days from one date to another; an empty date is no bound. It returns nil if there are none.
@@ -227,6 +233,7 @@ func (h *History) Report(from, to string) (r *apitype.ModelReport) {
 	for _, d := range h.ledger.Days {
 		if from <= d.Day && d.Day <= cmp.Or(to, d.Day) {
 			r = cmp.Or(r, &apitype.ModelReport{})
+			d.WentOut = maps.Clone(d.WentOut) // Requests go on adding to it.
 			r.Days = append(r.Days, d)
 			addSavings(&r.ModelSavings, d)
 		}

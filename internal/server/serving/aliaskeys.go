@@ -29,7 +29,7 @@ func (s *Serving) WatchAliases(sees func(tenant string) bool) (warnings func() [
 }
 
 func keyWarnings(before, after []catalog.Model, keys iter.Seq[work.Token]) []string {
-	return append(aliasWarnings(before, after, keys), selectorWarnings(before, after, keys)...)
+	return slices.Concat(aliasWarnings(before, after, keys), selectorWarnings(before, after, keys), leavingWarnings(before, after, keys))
 }
 
 // selectorWarnings names the keys that are limited to some models, and now reach another through a selector.
@@ -52,7 +52,7 @@ func selectorWarnings(before, after []catalog.Model, keys iter.Seq[work.Token]) 
 		for _, name := range def.AllTargets() {
 			target := catalog.Owner(after, name)
 			gains := func(t work.Token) bool {
-				return len(t.Models) > 0 && target != nil && is.through(t, def, target.Name) && !was.reaches(t, target.Name)
+				return len(t.Models) > 0 && target != nil && !target.IsRemote() && is.through(t, def, target.Name) && !was.reaches(t, target.Name)
 			}
 			if gained := nameKeys(keys, gains); gained != "" {
 				warnings = append(warnings, fmt.Sprintf("selector %s opens model %s to %s. "+
@@ -141,9 +141,14 @@ func mayUse(t work.Token, name string, m *catalog.Model, all []catalog.Model) bo
 
 // nameKeys gives the number of valid inference keys that match, and the first few. It returns "" if there is none.
 func nameKeys(keys iter.Seq[work.Token], matches func(work.Token) bool) string {
+	return nameTokens(keys, maxNamedKeys, func(t work.Token) bool { return t.Role == work.RoleInference && matches(t) })
+}
+
+// nameTokens is nameKeys for tokens of any role.
+func nameTokens(keys iter.Seq[work.Token], most int, matches func(work.Token) bool) string {
 	var names []string
 	for t := range keys {
-		if t.Role != work.RoleInference || t.Expired(now()) || !matches(t) {
+		if t.Expired(now()) || !matches(t) {
 			continue
 		}
 		name := t.ID
@@ -157,8 +162,8 @@ func nameKeys(keys iter.Seq[work.Token], matches func(work.Token) bool) string {
 		return ""
 	case n == 1:
 		return "1 API key: " + names[0]
-	case n > maxNamedKeys:
-		return fmt.Sprintf("%d API keys: %s and %d more", n, strings.Join(names[:maxNamedKeys], ", "), n-maxNamedKeys)
+	case n > most:
+		return fmt.Sprintf("%d API keys: %s and %d more", n, strings.Join(names[:most], ", "), n-most)
 	}
 	return fmt.Sprintf("%d API keys: %s", len(names), strings.Join(names, ", "))
 }

@@ -120,8 +120,8 @@ func (s *Serving) pastCallers(model string, c openai.Caller) (all []openai.Calle
 // that those who remain do not pay for them. A directory that all launches share would still have their prompts.
 func narrowedScopes(old, def *catalog.Model) cachescope.Record {
 	s := def.Scopes
-	isRemoved := func(tenant string) bool { return !slices.Contains(def.Tenants, tenant) }
-	narrows := old != nil && len(def.Tenants) > 0 && (len(old.Tenants) == 0 || slices.ContainsFunc(old.Tenants, isRemoved))
+	isRemoved := func(tenant string) bool { return !def.IsFor(tenant) }
+	narrows := old != nil && !def.IsOpen() && (old.IsOpen() || slices.ContainsFunc(old.Tenants, isRemoved))
 	if !narrows || engine.SharesDiskCache(def.WithCommand().Command, def.Env) {
 		return s
 	}

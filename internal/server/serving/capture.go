@@ -24,7 +24,7 @@ func (rs *resolver) capture(ctx context.Context, def *catalog.Model, timeout tim
 	if rs.prober.Hung(timeout, append(engine.Paths(spec.Command, spec.Dir), spec.Adapter, spec.SourcePath)...) != "" {
 		return
 	}
-	seesFiles := def.Base == "" && !def.IsSelector() && rs.server.SeesFilesOf(def.Image)
+	seesFiles := def.HasEngines() && rs.server.SeesFilesOf(def.Image)
 	hasTexts, responds := within(ctx, timeout, func() bool { // Most models have none, and need no child process.
 		if !seesFiles {
 			return false

@@ -65,12 +65,20 @@ func (s *Serving) Update(ctx context.Context, name string, u apitype.ModelUpdate
 	return s.change(ctx, name, catalog.CauseSet, func(old *catalog.Model) (def catalog.Model, err error) {
 		if !slices.ContainsFunc(u.Fields, catalog.IsRevised) {
 			def = *old
-			def.ModelSpec, err = u.Apply(old.ModelSpec)
+			if def.ModelSpec, err = u.Apply(old.ModelSpec); err == nil && beginsToNeedSalt(old, &def) {
+				err = s.resolver.checkRemote(ctx, &def)
+			}
 			return def, err
 		}
 		base := old.At(old.History.Base())
 		if def, err = base.Updated(u); err != nil {
 			return def, err
+		}
+		if def.IsRemote() || old.IsRemote() {
+			if err := cmp.Or(s.derive(ctx, &def), checkKeyStays(old.ModelSpec, def.ModelSpec, u)); err != nil {
+				return def, err
+			}
+			return s.admit(ctx, old, def, catalog.CauseSet)
 		}
 		changed := base.Diff(def.ModelSpec)
 		changesProgram := slices.ContainsFunc(changed, catalog.AffectsProgram) || names("command", "source", "adapter") // Its files may be new.
@@ -111,6 +119,9 @@ func (s *Serving) Undo(ctx context.Context, name string, number int, caller *wor
 	if number == 0 {
 		return s.change(ctx, name, catalog.CauseUndo, func(old *catalog.Model) (catalog.Model, error) {
 			def, number, err := old.Undo()
+			if err == nil && number == 0 && beginsToNeedSalt(old, &def) {
+				err = s.resolver.checkRemote(ctx, &def)
+			}
 			if err != nil || number == 0 {
 				return def, err
 			}
@@ -146,7 +157,7 @@ func (s *Serving) restore(ctx context.Context, old *catalog.Model, def catalog.M
 // Restart replaces a model's engines. It reads the model's files again, and forgets what was learned about it.
 func (s *Serving) Restart(ctx context.Context, name string) error {
 	return s.change(ctx, name, catalog.CauseRestart, func(old *catalog.Model) (catalog.Model, error) {
-		if old.IsSelector() {
+		if !old.NeedsEngine() {
 			return *old, noEngine(old.ModelSpec)
 		}
 		def := old.At(old.History.Base())

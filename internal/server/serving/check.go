@@ -71,10 +71,14 @@ func (rs *resolver) check(ctx context.Context, all, affected []catalog.Model, na
 		if err := rs.checkDefinition(p, name, true /* withAdapters */); err != nil {
 			return err
 		}
+		var err error
 		if m := p.models[name]; m != nil { // A selector has no files.
-			if err := rs.checkFiles(ctx, m); err != nil {
-				return err
-			}
+			err = rs.checkFiles(ctx, m)
+		} else if def := catalog.Find(affected, name); def.IsRemote() {
+			err = rs.checkRemote(ctx, def)
+		}
+		if err != nil {
+			return err
 		}
 	}
 	return nil
@@ -96,7 +100,7 @@ func (rs *resolver) checkDefinition(p proposal, name string, withAdapters bool) 
 	}
 	m := p.models[name]
 	if m == nil {
-		return p.checkSelectorForm(catalog.Find(p.affected, name))
+		return p.checkForm(catalog.Find(p.affected, name))
 	}
 	if withAdapters {
 		if err := p.checkAdapters(m); err != nil {
@@ -119,13 +123,13 @@ func (rs *resolver) checkDefinition(p proposal, name string, withAdapters bool) 
 	return rs.Loop.CheckFeasible(&spec)
 }
 
-// checkSelectorForm is checkDefinition for a selector. checkTargets does the rest.
-func (p proposal) checkSelectorForm(def *catalog.Model) error {
+// checkForm is checkDefinition for a selector or a remote model. checkTargets and checkRemote do the rest.
+func (p proposal) checkForm(def *catalog.Model) error {
 	if err := def.CheckForm(); err != nil {
 		return resolve.Invalid(def.Name, err)
 	}
 	if i := slices.IndexFunc(p.all, func(x catalog.Model) bool { return x.Base == def.Name && x.Name != def.Name }); i >= 0 {
-		return work.Conflictf("model %s is the base of adapter %s, so it cannot be a selector: remove that first", def.Name, p.all[i].Name)
+		return work.Conflictf("model %s is the base of adapter %s, so it cannot be a selector or remote: remove that first", def.Name, p.all[i].Name)
 	}
 	return p.checkNames(def)
 }

@@ -101,20 +101,31 @@ func (rl *reloader) retryProblems(ctx context.Context) {
 }
 
 func (rl *reloader) warnUnstartable(ctx context.Context) {
-	models, _ := rl.resolver.resolveAll(rl.store.all())
-	for _, d := range models {
-		if !d.Stored.FromConfig {
-			continue
+	check := func(def *catalog.Model, run func(context.Context) error) {
+		if !def.FromConfig {
+			return
 		}
 		checkCtx, cancel := context.WithTimeout(ctx, filesTimeout)
-		if err := rl.resolver.checkFiles(checkCtx, d); err != nil && ctx.Err() == nil {
+		defer cancel()
+		if err := run(checkCtx); err != nil && ctx.Err() == nil {
 			rl.mu.Lock()
+			defer rl.mu.Unlock()
 			problems := maps.Clone(*rl.problems.Load())
-			problems[d.Name] = cmp.Or(problems[d.Name], &problem{err, d.Stored.ModelSpec})
+			problems[def.Name] = cmp.Or(problems[def.Name], &problem{err, def.ModelSpec})
 			rl.setProblems(problems)
-			rl.mu.Unlock()
 		}
-		cancel()
+	}
+	stored := rl.store.all()
+	var remotes sync.WaitGroup
+	defer remotes.Wait()
+	for _, def := range stored {
+		if def.IsRemote() {
+			remotes.Go(func() { check(&def, func(ctx context.Context) error { return rl.resolver.checkRemote(ctx, &def) }) })
+		}
+	}
+	models, _ := rl.resolver.resolveAll(stored)
+	for _, d := range models {
+		check(&d.Stored, func(ctx context.Context) error { return rl.resolver.checkFiles(ctx, d) })
 	}
 }
 
@@ -218,7 +229,8 @@ func (rl *reloader) checkEntries(ctx context.Context, specs []apitype.ModelSpec)
 		mayLackTemplate := (old == nil || !slices.Equal(old.Command, e.Command)) && p.lacksTemplate(e.Name)
 		mayLackFlag := mayLackTemplate || !keepsPooling(old, e.Model) && p.mayLackPooling(e.Name) // Its files decide.
 		// A server that starts does not wait for the files of any other new model, which has nothing to lose.
-		if e.invalid == nil && (hadProblem || mayLackFlag || isNew && (rl.isLeader || old != nil)) {
+		needsRemote := old != nil && beginsToNeedSalt(old, &e.Model)
+		if e.invalid == nil && (hadProblem || mayLackFlag || needsRemote || isNew && (rl.isLeader || old != nil)) {
 			slots <- struct{}{}
 			checks.Go(func() {
 				defer func() { <-slots }()
@@ -244,7 +256,7 @@ func checkSelectorEntries(entries []entry, all, next []catalog.Model, p proposal
 	for i := range entries {
 		e, old := &entries[i], catalog.Find(all, entries[i].Name)
 		if e.invalid == nil && e.IsSelector() {
-			e.invalid = cmp.Or(p.checkSelectorForm(&e.Model), checkTargets(old, &e.Model, next, p.models))
+			e.invalid = cmp.Or(p.checkForm(&e.Model), checkTargets(old, &e.Model, next, p.models))
 		}
 		if e.invalid != nil && old != nil && old.IsSelector() {
 			kept = append(kept, *old)
@@ -285,6 +297,8 @@ func (e entry) applyTo(old *catalog.Model) (def catalog.Model, differs bool) {
 	}
 	def = *old
 	switch {
+	case def.IsRemote() && cmp.Or(e.invalid, e.unstartable) != nil:
+		narrowRemote(&def, e.ModelSpec)
 	case e.invalid != nil || e.unstartable != nil && !e.SameForm(&old.Definition):
 		def.Tenants = e.Tenants // A restriction must not wait.
 	case e.unstartable != nil:

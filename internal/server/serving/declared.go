@@ -61,7 +61,7 @@ func (s *Serving) declared() site.DeclaredModels {
 		def := catalog.Find(stored, m.ID)
 		if m.Problem != "" {
 			out.Problems[m.ID] = m.Problem
-		} else if def != nil && def.FromConfig && !def.IsSelector() { // A selector has nothing to start.
+		} else if def != nil && def.FromConfig && def.NeedsEngine() { // The others have nothing to start.
 			s.addDeclared(&out, def, m)
 		}
 	}

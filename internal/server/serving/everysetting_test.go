@@ -5,6 +5,8 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"net/http"
+	"net/http/httptest"
 	"path/filepath"
 	"reflect"
 	"slices"
@@ -34,6 +36,9 @@ func modelSettings(t *testing.T) map[string]struct{ effect, value, with string }
 	adapter := func() string { return strconv.Quote(adapterModel(t, "", "").Adapter) }
 	asAdapter := `"command": null, "base": "base", "adapter": ` + adapter()
 	const asSelector = `"command": null, "targets": ["base"]`
+	remote := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, `{"data": [{"id": "m"}]}`) }))
+	t.Cleanup(remote.Close)
+	asRemote := fmt.Sprintf(`"command": null, "tenants": ["team"], "url": %q`, remote.URL)
 	asSource := func(path string) string {
 		return fmt.Sprintf(`"command": null, "env": ["PATH=%s"], "source": "org/m", "source_path": %q`, filepath.Dir(vllmModel(t, "", modelfiletest.Tiny()).Command[0]), path)
 	}
@@ -53,6 +58,7 @@ func modelSettings(t *testing.T) map[string]struct{ effect, value, with string }
 		"user": {rollout, strconv.Quote(ownUser()), ""}, "dir": {rollout, `"/"`, ""}, "stop_command": {rollout, `["true"]`, ""},
 		"volumes": {rollout, `["/data"]`, `"image": "image"`}, "network": {rollout, `"host"`, `"image": "image"`},
 		"node_selector": {rollout, `{"zone": "a"}`, ""}, "parallel": {rollout, "3", ""}, "upstream_name": {rollout, `"own"`, ""},
+		"url":  {rollout, strconv.Quote(remote.URL + "/v2"), asRemote},
 		"base": {rollout, `"base2"`, asAdapter}, "adapter": {rollout, adapter(), asAdapter},
 		"source": {rollout, `"org/n"`, asSource(files)}, "source_path": {rollout, strconv.Quote(files), asSource(modelfiletest.Write(t, t.TempDir(), modelfiletest.Tiny()))},
 	}
@@ -165,7 +171,7 @@ func (d settingsDriver) change(s *Serving, spec apitype.ModelSpec) error {
 // observe lets the model's latest revision answer, and returns what the endpoint and the clients then have of it.
 func (d settingsDriver) observe(s *Serving) string {
 	names := []string{"m"}
-	if def := catalog.Find(s.store.all(), "m"); def.IsSelector() {
+	if def := catalog.Find(s.store.all(), "m"); !def.NeedsEngine() {
 		names = def.AllTargets()
 	}
 	for _, name := range names {

@@ -35,7 +35,7 @@ func (s *Serving) Export(ctx context.Context) apitype.ModelExport {
 		if from := def.HubSource(); from.ID != "" { // Its branch may have moved since.
 			spec.Source = from.String()
 		}
-		if def.User != nil && def.Base == "" && !def.IsSelector() { // It may run as the user who added it.
+		if def.User != nil && def.HasEngines() { // It may run as the user who added it.
 			spec.User = cmp.Or(spec.User, def.User.Name)
 		}
 		if def.Texts != nil {

@@ -43,6 +43,7 @@ func (s *Serving) describeModels(tenant string, includeSpec bool, choose func([]
 		m.Created = def.Created.Unix()
 		m.OwnedBy = "gpupool"
 		m.Aliases = def.Aliases
+		m.Remote, m.TakesSalt = def.IsRemote(), !slices.ContainsFunc(def.Names(), func(name string) bool { return !s.takesSalt(name) })
 		m.Revision = def.DescribeRevision(m.Revision)
 		s.preparer.describe(&def, &m)
 		if def.Base != "" && m.Revision == nil {
@@ -58,7 +59,7 @@ func (s *Serving) describeModels(tenant string, includeSpec bool, choose func([]
 		m.Usage = s.Usage().OfModel(def.Name, tenant)
 		if served := s.endpoint.Catalogue().Find(def.Name, ""); served != nil && !def.IsSelector() {
 			m.Kind, m.ContextLength = served.ListedKind, served.ListedContext
-			if m.State == string(phase.Cold) {
+			if m.State == string(phase.Cold) && !m.Remote {
 				m.Reason = cmp.Or(m.Reason, served.FilesReason, s.adviser.WhyNoNode(served))
 			}
 		}
@@ -168,6 +169,8 @@ func (s *Serving) Fit(name string) *apitype.ModelFit {
 	stored := s.store.all()
 	if def := catalog.Find(stored, name); def != nil && def.IsSelector() {
 		return selectorFit(def)
+	} else if def != nil && def.IsRemote() {
+		return s.remoteFit(def)
 	}
 	all, _ := s.resolver.resolveAll(stored)
 	for _, d := range all {
@@ -186,8 +189,8 @@ func (s *Serving) Warnings() []string {
 
 // AdviseContexts is modeladvice.Adviser.AdviseContexts for the models that the endpoint has.
 func (s *Serving) AdviseContexts(needs []apitype.ModelNeed) []apitype.ModelContextAdvice {
-	isSelector := func(m *resolve.Model) bool { return m.IsSelector() }
-	return s.adviser.AdviseContexts(slices.DeleteFunc(slices.Clone(s.endpoint.Catalogue().All), isSelector), needs)
+	needsNoEngine := func(m *resolve.Model) bool { return !m.NeedsEngine() }
+	return s.adviser.AdviseContexts(slices.DeleteFunc(slices.Clone(s.endpoint.Catalogue().All), needsNoEngine), needs)
 }
 
 // MemoryLedgers returns how each worker's GPU memory is divided among its engines. The names of models that the tenant

@@ -120,7 +120,7 @@ func (s *Serving) runsAs(def catalog.Model) string {
 	inContainer := s.Remote || cmp.Or(def.Image, s.Machine.DefaultImage) != "" && !s.Machine.ImagesUseDocker
 	podWithOwnImage := s.Remote && def.Image != ""
 	switch {
-	case def.Base != "" || def.IsSelector(): // These have no engines of their own.
+	case !def.HasEngines():
 		return ""
 	case inContainer && (u == nil || u.UID == 0 || podWithOwnImage):
 		return "the user of its image"

@@ -27,7 +27,7 @@ func (s *Serving) find(name string) (*resolve.Model, error) {
 	switch m := s.endpoint.Catalogue().Find(name, ""); {
 	case m == nil:
 		return nil, unknownModel(name)
-	case m.IsSelector():
+	case !m.NeedsEngine():
 		return nil, noEngine(m.ModelSpec)
 	default:
 		return m, nil
@@ -37,7 +37,9 @@ func (s *Serving) find(name string) (*resolve.Model, error) {
 // Load starts or wakes a model, or the first target of a selector. It tries a failed revision or download again, and
 // does not wait.
 func (s *Serving) Load(name string) error {
-	name = s.firstTarget(name)
+	if name = s.firstTarget(name); s.isRemote(name) {
+		return nil
+	}
 	m, err := s.find(name)
 	if err != nil {
 		return err
@@ -63,7 +65,10 @@ func (s *Serving) Load(name string) error {
 
 // LoadServed is Load for the revision that is served, without another trial of one that has failed.
 func (s *Serving) LoadServed(name string) error {
-	m, err := s.find(s.firstTarget(name))
+	if name = s.firstTarget(name); s.isRemote(name) {
+		return nil
+	}
+	m, err := s.find(name)
 	if err != nil {
 		return err
 	}
@@ -72,6 +77,12 @@ func (s *Serving) LoadServed(name string) error {
 	}
 	s.endpoint.Load(m)
 	return nil
+}
+
+// isRemote reports whether a name is that of a remote model, which is always loaded.
+func (s *Serving) isRemote(name string) bool {
+	m := s.endpoint.Catalogue().Find(name, "")
+	return m != nil && m.IsRemote()
 }
 
 // firstTarget resolves the name of a selector, and returns any other as it is.
@@ -205,9 +216,13 @@ func (s *Serving) RunningRequests(name, tenant string) []apitype.RunningRequest 
 	return s.endpoint.RunningRequests(name, tenant)
 }
 
-// ForceUnload ends a model's running requests, and unloads it unless it must stay awake or is an adapter. It also ends the
+// ForceUnload ends a model's running requests, and unloads it unless it must stay awake or has no engines. It also ends the
 // last requests of a model that has been removed, and reports that.
 func (s *Serving) ForceUnload(name string) (isRemoved bool, err error) {
+	if m := s.endpoint.Catalogue().Find(name, ""); m != nil && m.IsRemote() {
+		s.endpoint.EndRequests(m.Name)
+		return false, nil
+	}
 	m, err := s.find(name)
 	if err != nil {
 		if s.endpoint.EndRequests(name) == 0 {

@@ -55,7 +55,7 @@ func keepsPooling(old *catalog.Model, def catalog.Model) bool {
 // mayLackPooling is LacksPooling for a model whose files may have yet to be read.
 func (p proposal) mayLackPooling(name string) bool {
 	m := p.models[name]
-	return m != nil && poolingKind(m) == apitype.KindEmbedding && m.LacksPooling(modelfile.Info{LacksPooling: true})
+	return m != nil && poolingKind(&m.Stored, p.models) == apitype.KindEmbedding && m.LacksPooling(modelfile.Info{LacksPooling: true})
 }
 
 // checkDownloadedPooling is checkRequiredFlags for the first preparation of a definition.

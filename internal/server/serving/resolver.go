@@ -59,7 +59,7 @@ type pass struct {
 }
 
 // resolveAll resolves the usable models, base models first, and returns an error for each of the others. It does not wait
-// for files, and it leaves out selectors.
+// for files, and it leaves out selectors and remote models.
 //
 // A LoRA adapter depends on its base model, and the base model's launch and memory depend on its adapters. So those are
 // resolved twice: first to learn what the adapters need, and then with that.
@@ -74,7 +74,7 @@ func (rs *resolver) resolveAll(all []catalog.Model) (models []*resolve.Model, un
 	for _, wantAdapters := range []bool{false, true} {
 		for i := range all {
 			def := &all[i]
-			if (def.Base != "") != wantAdapters || def.IsSelector() {
+			if (def.Base != "") != wantAdapters || !def.NeedsEngine() {
 				continue
 			}
 			r := rs.cached(p, cacheKey{def.Name, false}, def, bases[def.Base], resolve.Adapters{})

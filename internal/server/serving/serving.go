@@ -90,10 +90,10 @@ type Serving struct {
 	memoryUpdates chan memoryUpdate
 	announced     sync.Map // an announcedNeed for each pool
 
-	loadedMu  sync.Mutex
-	loaded    []*resolve.Model // as last passed to the endpoint; nil before that
-	selectors []*resolve.Model // likewise
-	skipped   map[string]error // the unusable models, which have been logged
+	loadedMu sync.Mutex
+	loaded   []*resolve.Model // as last passed to the endpoint; nil before that
+	others   []*resolve.Model // likewise; see withoutEngines
+	skipped  map[string]error // the unusable models, which have been logged
 
 	beforeHold atomic.Pointer[listing] // what is listed while changes are held; otherwise nil
 }
@@ -274,15 +274,15 @@ func (s *Serving) syncEndpoint() {
 		}
 	}
 	s.skipped = unusable
-	selectors := selectorsOf(stored)
+	others := withoutEngines(stored)
 	isSame := func(a, b *resolve.Model) bool { return reflect.DeepEqual(a.ModelSpec, b.ModelSpec) }
-	if s.loaded != nil && slices.Equal(s.loaded, all) && slices.EqualFunc(s.selectors, selectors, isSame) {
+	if s.loaded != nil && slices.Equal(s.loaded, all) && slices.EqualFunc(s.others, others, isSame) {
 		return
 	}
 
-	s.loaded, s.selectors = all, selectors
+	s.loaded, s.others = all, others
 	s.resolver.prune(stored)
-	s.endpoint.ReplaceModels(slices.Concat(all, selectors))
+	s.endpoint.ReplaceModels(slices.Concat(all, others))
 }
 
 // holdChanges keeps changes of the store from the endpoint and from listings. publish passes them on in that order, so

@@ -68,7 +68,7 @@ func now() work.Time { return work.TimeOf(time.Now()) }
 
 // newStored makes a candidate for the next revision of a model. old is nil for a new one.
 func newStored(spec apitype.ModelSpec, user *work.User, old *catalog.Model) catalog.Model {
-	if spec.IsSelector() { // It runs nothing.
+	if !spec.NeedsEngine() { // It runs nothing.
 		user = nil
 	}
 	def := catalog.Model{

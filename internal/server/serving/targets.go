@@ -46,10 +46,10 @@ func checkTargets(old, def *catalog.Model, after []catalog.Model, models map[str
 		case target.IsSelector():
 			return work.Invalidf("the target %s of selector %s is a selector too, and those cannot be nested: name its targets instead (%s)",
 				name, def.Name, strings.Join(target.Targets, ", "))
-		case poolingKind(models[target.Name]) != "":
+		case poolingKind(target, models) != "":
 			return work.Invalidf("the target %s of selector %s is for %s, and the results of different models must not be mixed: "+
 				"give it an alias instead, or if it does generate text, run gpupool models set %s --kind chat",
-				name, def.Name, poolingKind(models[target.Name]), cmp.Or(target.Base, target.Name))
+				name, def.Name, poolingKind(target, models), cmp.Or(target.Base, target.Name))
 		}
 	}
 	return nil
@@ -72,19 +72,26 @@ func checkTargeted(old, def *catalog.Model, after []catalog.Model, models map[st
 			return targetInUse(user, name, "be removed")
 		case owner.IsSelector():
 			return targetInUse(user, name, "name a selector")
-		case mayChangeKind && owner.Name == def.Name && poolingKind(models[def.Name]) != "":
-			return targetInUse(user, name, "be for "+poolingKind(models[def.Name]))
+		case mayChangeKind && owner.Name == def.Name && poolingKind(def, models) != "":
+			return targetInUse(user, name, "be for "+poolingKind(def, models))
 		}
 	}
 	return nil
 }
 
-// poolingKind returns the kind of an embedder or a reranker, and otherwise "". m may be nil.
-func poolingKind(m *resolve.Model) string {
-	if m != nil && (m.ListedKind == apitype.KindEmbedding || m.ListedKind == apitype.KindReranking) {
+// poolingKind returns the kind of an embedder or a reranker, and otherwise "".
+func poolingKind(def *catalog.Model, models map[string]*resolve.Model) string {
+	if def.IsRemote() && isPooling(def.Kind) {
+		return def.Kind
+	}
+	if m := models[def.Name]; m != nil && isPooling(m.ListedKind) {
 		return m.ListedKind
 	}
 	return ""
+}
+
+func isPooling(kind string) bool {
+	return kind == apitype.KindEmbedding || kind == apitype.KindReranking
 }
 
 func targetInUse(user *catalog.Model, name, change string) error {
@@ -110,17 +117,21 @@ func whyNeeded(def *catalog.Model, rest []catalog.Model) error {
 	return nil
 }
 
-func noEngine(selector apitype.ModelSpec) error {
+func noEngine(m apitype.ModelSpec) error {
+	if m.IsRemote() {
+		return work.Conflictf("%s is a remote model and has no engine here: gpupool models show and models requests say how it does", m.Name)
+	}
 	return work.Conflictf("%s is a selector and has no engine of its own: name one of its targets (%s)",
-		selector.Name, strings.Join(selector.AllTargets(), ", "))
+		m.Name, strings.Join(m.AllTargets(), ", "))
 }
 
-// selectorsOf returns the stored selectors as the endpoint needs them.
-func selectorsOf(stored []catalog.Model) (all []*resolve.Model) {
+// withoutEngines returns the stored selectors and remote models as the endpoint needs them.
+func withoutEngines(stored []catalog.Model) (all []*resolve.Model) {
 	for i := range stored {
-		if def := &stored[i]; def.IsSelector() {
-			m, _ := resolve.Resolve(resolve.Inputs{Definition: *def}) // It cannot fail for a selector.
-			all = append(all, m)
+		if def := &stored[i]; !def.NeedsEngine() {
+			if m, err := resolve.Resolve(resolve.Inputs{Definition: *def}); err == nil { // It was checked before it was stored.
+				all = append(all, m)
+			}
 		}
 	}
 	return all

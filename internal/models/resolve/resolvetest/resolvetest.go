@@ -22,7 +22,7 @@ func Complete(drafts ...resolve.Model) (all []*resolve.Model) {
 }
 
 func complete(draft resolve.Model) *resolve.Model {
-	if draft.IsSelector() || draft.Base != "" { // These have no engines.
+	if !draft.HasEngines() { // These have no engines.
 		draft.Scheduling.Class = draft.Scheduling.Workers.ForScheduler()
 		return &draft
 	}

@@ -41,7 +41,7 @@ export function model(root, store, at) {
 
   function draw([shown, activity, running]) {
     wasShown = true;
-    if (shown.spec && !shown.targets && !log) { // Only those who get the definition may read the log, which can hold any tenant's prompts.
+    if (shown.spec && !shown.targets && !shown.remote && !log) { // Only those who get the definition may read the log, which can hold any tenant's prompts.
       log = logView({ path: (tail) => address(`${modelPath(shown.id)}/logs`, { tail }), fileName: () => `${shown.id}.log` });
       fill(logBox, log.element);
     }
@@ -102,7 +102,8 @@ function detailsCard(shown) {
   const command = spec?.source ? fit?.command : spec?.command;
   return card('Details', facts([
     targets ? ['Patience', spec && (spec.patience ?? '5s')]
-      : ['Replicas', copies.map((copy) => `${copy.state}${copy.changes ? ` → ${copy.changes}` : ''} on ${copy.host}`).join('; ') || 'none: a request starts one'],
+      : shown.remote ? ['URL', spec?.url] : ['Replicas', copies.map((copy) => `${copy.state}${copy.changes ? ` → ${copy.changes}` : ''} on ${copy.host}`).join('; ') || 'none: a request starts one'],
+    ['Upstream name', spec?.upstream_name],
     ['Aliases', aliases?.join(', ')],
     ['Adapter of', base],
     ['Context', context && `${num(context)} tokens`],

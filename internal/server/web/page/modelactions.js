@@ -33,6 +33,7 @@ export function modelState(model) {
   const staysAwake = Boolean(model.spec?.pinned || model.spec?.min_copies);
   return [
     badge(model.state, text),
+    model.remote && [' ', el('small', { class: 'dim', title: 'A server elsewhere answers for it' }, 'remote')],
     staysAwake && [' ', el('small', { class: 'dim', title: 'It always stays awake' }, 'pinned')],
     model.revision?.state === 'failed' && [' ', badge('failed', 'change failed')],
   ];
@@ -61,7 +62,7 @@ export function modelButtons(model, page) {
     mayChat && maySubmit(page.store.self) && link(address('/chat', { model: model.id }), { class: 'button', 'data-key': `chat-${model.id}` }, 'Chat'),
     mayRun(page.store.self) && [
       actionButton(model, page, { action: `load?retry=${!failedChange(model)}`, key: 'load', text: 'Load', disabled: model.state === 'awake' || model.loading }),
-      actionButton(model, page, { action: 'unload', text: 'Unload', disabled: Boolean(model.base || model.targets) || unloaded || model.unloading,
+      actionButton(model, page, { action: 'unload', text: 'Unload', disabled: Boolean(model.base || model.targets || model.remote) || unloaded || model.unloading,
         warning: 'Its running requests finish. The next request waits for a cold start.' }),
     ],
   ];

@@ -9,7 +9,7 @@ import { field } from './widgets.js';
 
 // editButton is for a model that has an engine of its own, and is not in the configuration file.
 export function editButton(model, page) {
-  const mayEdit = mayRun(page.store.self) && model.definition && !model.fixed && !model.base && !model.targets;
+  const mayEdit = mayRun(page.store.self) && model.definition && !model.fixed && !model.base && !model.targets && !model.remote;
   return mayEdit && el('button', { 'data-key': 'editmodel', onclick: () => askChange(model, page.reload) }, 'Edit');
 }
 

@@ -82,7 +82,7 @@ export function noModels(self, { elsewhere = false } = {}) {
 }
 
 function summary({ list, activity: { total, incomplete }, minutes }) {
-  const served = list.data.filter((m) => !m.targets); // A selector is on no GPU.
+  const served = list.data.filter((m) => !m.targets && !m.remote); // These are on no GPU.
   const states = ['awake', 'asleep', 'cold'].map((state) => [served.filter((m) => m.state === state).length, state]).filter(([n]) => n);
   const gpus = new Set((list.gpus ?? []).flatMap((worker) => worker.devices)).size;
   const period = `in the last ${minutes} min`;
