@@ -19,6 +19,9 @@ type TokenLimits struct {
 	Models            []string `json:"models,omitempty" maxItems:"1000" doc:"The only models that it may call, by name or alias"`
 	RequestsPerMinute int      `json:"requests_per_minute,omitempty" minimum:"0" maximum:"1000000000" doc:"Maximum requests per minute for this API token"`
 	TokensPerMinute   int      `json:"tokens_per_minute,omitempty" minimum:"0" maximum:"1000000000" doc:"Maximum prompt and output tokens per minute for this API token"`
+
+	TokensPerDay   int64 `json:"tokens_per_day,omitempty" minimum:"0" maximum:"1000000000000000" doc:"Its allowance of prompt and output tokens for each day, in UTC"`
+	TokensPerMonth int64 `json:"tokens_per_month,omitempty" minimum:"0" maximum:"1000000000000000" doc:"The same for each calendar month"`
 }
 
 // TokenUpdate changes a token's expiry, or an inference key's limits. A nil limit is kept, and a zero one is removed.
@@ -26,6 +29,9 @@ type TokenUpdate struct {
 	Models            *[]string `json:"models,omitempty" maxItems:"1000" doc:"The only models that it may call; an empty list allows all"`
 	RequestsPerMinute *int      `json:"requests_per_minute,omitempty" minimum:"0" maximum:"1000000000" doc:"Maximum requests per minute; 0 removes the limit"`
 	TokensPerMinute   *int      `json:"tokens_per_minute,omitempty" minimum:"0" maximum:"1000000000" doc:"Maximum prompt and output tokens per minute; 0 removes the limit"`
+
+	TokensPerDay   *int64 `json:"tokens_per_day,omitempty" minimum:"0" maximum:"1000000000000000" doc:"Its allowance for each day, in UTC; 0 removes it"`
+	TokensPerMonth *int64 `json:"tokens_per_month,omitempty" minimum:"0" maximum:"1000000000000000" doc:"The same for each calendar month"`
 
 	ExpiresIn string `json:"expires_in,omitempty" format:"span-or-never" maxLength:"32" doc:"Lifetime from now: a duration, or never; default: unchanged" example:"720h"`
 }
@@ -54,6 +60,9 @@ type TokenInfo struct {
 	UnusedSince *time.Time `json:"unused_since,omitempty" doc:"Set instead of last_used if the token is older than the record of uses, which begins then"`
 
 	Limits *TokenLimits `json:"limits,omitempty" doc:"Model allowlist and rate limits; only for tokens with the inference role"`
+
+	SpentToday     int64 `json:"spent_today,omitempty" doc:"Tokens that a key with an allowance has used, in UTC"`
+	SpentThisMonth int64 `json:"spent_this_month,omitempty"`
 }
 
 // NewToken is a created or rotated token with its secret value, which cannot be retrieved later.

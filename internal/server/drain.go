@@ -95,6 +95,10 @@ func (d *drainer) awaitQuiet(ctx context.Context) {
 func (s *Server) Drain(ctx context.Context) {
 	const limit = schedule.QuietDeadline + drainTimeout
 	s.drainer.draining.Store(true)
+	if models := s.serving.Load(); models != nil { // The journal takes nothing after a handover, or after this call.
+		models.StoreSpending(ctx)
+		defer models.StoreSpending(ctx)
+	}
 	handsOver := false
 	if n := s.drainer.open.Load(); n > 0 {
 		s.opts.Log.Info("finishing open model requests; a second signal exits at once", "requests", n, "timeout", limit)

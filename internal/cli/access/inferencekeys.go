@@ -91,8 +91,15 @@ func (a *app) tokenSet() *cobra.Command {
 		if f.Changed("tokens-per-minute") {
 			u.TokensPerMinute = &limits.TokensPerMinute
 		}
+		if f.Changed("tokens-per-day") {
+			u.TokensPerDay = &limits.TokensPerDay
+		}
+		if f.Changed("tokens-per-month") {
+			u.TokensPerMonth = &limits.TokensPerMonth
+		}
 		if u == (apitype.TokenUpdate{}) {
-			return cmdenv.Usagef("nothing to change: give --models, --requests-per-minute, --tokens-per-minute or --expires")
+			return cmdenv.Usagef("nothing to change: give --models, --requests-per-minute, --tokens-per-minute, " +
+				"--tokens-per-day, --tokens-per-month or --expires")
 		}
 		ids, err := tokenIDs(ctx, api, args[0])
 		if err != nil {
@@ -115,6 +122,8 @@ func (a *app) tokenSet() *cobra.Command {
 	f.StringSliceVar(&limits.Models, "models", nil, `the only models that it may call; "" allows all of its tenant's`)
 	f.IntVar(&limits.RequestsPerMinute, "requests-per-minute", 0, "its own rate limit; 0 removes it")
 	f.IntVar(&limits.TokensPerMinute, "tokens-per-minute", 0, "its own limit of prompt and output tokens; 0 removes it")
+	f.Int64Var(&limits.TokensPerDay, "tokens-per-day", 0, "its allowance of tokens for each day, in UTC; 0 removes it")
+	f.Int64Var(&limits.TokensPerMonth, "tokens-per-month", 0, "the same for each calendar month")
 	return c
 }
 

@@ -72,6 +72,12 @@ func roleOf(t apitype.TokenInfo) string {
 	if limits.TokensPerMinute > 0 {
 		role += fmt.Sprintf(", %d tokens/min", limits.TokensPerMinute)
 	}
+	if limits.TokensPerDay > 0 {
+		role += fmt.Sprintf(", %d of %d tokens today", t.SpentToday, limits.TokensPerDay)
+	}
+	if limits.TokensPerMonth > 0 {
+		role += fmt.Sprintf(", %d of %d tokens this month", t.SpentThisMonth, limits.TokensPerMonth)
+	}
 	return role
 }
 
@@ -113,7 +119,7 @@ func (a *app) tokenCreate() *cobra.Command {
 	}
 	f := c.Flags()
 	c.RunE = a.WithClient(func(ctx context.Context, api *client.Client, _ []string) error {
-		if anyChanged(c, "models", "requests-per-minute", "tokens-per-minute", "key-file") {
+		if anyChanged(c, "models", "requests-per-minute", "tokens-per-minute", "tokens-per-day", "tokens-per-month", "key-file") {
 			spec.Limits = &limits
 			if !f.Changed("role") {
 				spec.Role = "inference"
@@ -135,6 +141,8 @@ func (a *app) tokenCreate() *cobra.Command {
 	f.StringSliceVar(&limits.Models, "models", nil, "for an inference key: the only models that it may call (default: all of its tenant's)")
 	f.IntVar(&limits.RequestsPerMinute, "requests-per-minute", 0, "for an inference key: its own rate limit")
 	f.IntVar(&limits.TokensPerMinute, "tokens-per-minute", 0, "for an inference key: its own limit of prompt and output tokens")
+	f.Int64Var(&limits.TokensPerDay, "tokens-per-day", 0, "for an inference key: its allowance of tokens for each day, in UTC")
+	f.Int64Var(&limits.TokensPerMonth, "tokens-per-month", 0, "the same for each calendar month")
 	f.StringVar(&spec.Role, "role", "tenant", "inference (calls models only), viewer (read-only), tenant (can submit), "+
 		"operator (manages all tenants' tasks and the pools) or admin")
 	f.StringVar(&spec.Tenant, "tenant", "", "tenant that the token belongs to; a viewer without one sees all tenants")

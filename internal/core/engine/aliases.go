@@ -102,6 +102,7 @@ type (
 	TerminalAttached        = state.TerminalAttached
 	TokenRemoved            = state.TokenRemoved
 	TokenSet                = state.TokenSet
+	TokenSpent              = state.TokenSpent
 	UtilisationClassified   = state.UtilisationClassified
 	WakeRequested           = state.WakeRequested
 	Warned                  = state.Warned

@@ -78,6 +78,8 @@ type (
 	RenewAll struct{ Leases []Renew }
 	// SetToken creates a token, or replaces it after a rotation.
 	SetToken struct{ Token work.Token }
+	// SpendTokens raises what keys have used of their allowances, by their IDs.
+	SpendTokens struct{ Spent map[string]work.Spending }
 	// RemoveToken revokes a token.
 	RemoveToken struct{ ID string }
 	// SetModelDefinition creates or replaces a model definition, or removes it if Model is empty.
@@ -119,6 +121,7 @@ func (ev Requeue) apply(e *Engine) {
 }
 func (ev Renew) apply(e *Engine)       { e.step.Out.Err = e.externalLeases.Renew(idle.Renew(ev)) }
 func (ev Release) apply(e *Engine)     { e.step.Out.Err = e.externalLeases.Release(idle.Release(ev)) }
+func (ev SpendTokens) apply(e *Engine) { e.admin.SpendTokens(ev.Spent) }
 func (ev SetToken) apply(e *Engine)    { e.step.Out.Err = e.admin.SetToken(ev.Token) }
 func (ev RemoveToken) apply(e *Engine) { e.step.Out.Err = e.admin.RemoveToken(ev.ID) }
 func (ev SetModelDefinition) apply(e *Engine) {

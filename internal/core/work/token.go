@@ -47,6 +47,14 @@ type Token struct {
 	Models            []string `json:"models,omitempty"` // names or aliases
 	RequestsPerMinute int      `json:"requests_per_minute,omitempty"`
 	TokensPerMinute   int      `json:"tokens_per_minute,omitempty"`
+	Allowance
+
+	Spent Spending `json:"spent,omitzero"` // counted only while it has an allowance
+}
+
+// HasLimits reports whether any limit of an inference key is set.
+func (t Token) HasLimits() bool {
+	return len(t.Models) > 0 || t.RequestsPerMinute != 0 || t.TokensPerMinute != 0 || t.Allowance != Allowance{}
 }
 
 // LegacyTokenID derives an ID for a legacy token, whose secret contains none.
@@ -61,13 +69,15 @@ func (t Token) Validate() error {
 		return Invalidf("role %q is not known: use inference, viewer, tenant, operator or admin", t.Role)
 	case (t.Role == RoleTenant || t.Role == RoleInference) && t.Tenant == "":
 		return Invalidf("a token of role %s needs a tenant: name one", t.Role)
-	case t.Role != RoleInference && (len(t.Models) > 0 || t.RequestsPerMinute != 0 || t.TokensPerMinute != 0):
+	case t.Role != RoleInference && t.HasLimits():
 		return Invalidf("only a token of role inference can be limited to models or rates, and this one has role %s", t.Role)
 	case t.Role == RoleInference && t.ReadOnly:
 		return Invalidf("a read-only token could call no model: leave read-only out, or give role viewer")
 	case t.RequestsPerMinute < 0 || t.TokensPerMinute < 0 || slices.Contains(t.Models, ""):
 		return Invalidf("expected limits of 0 or more and names of models, got %d requests, %d tokens and %q",
 			t.RequestsPerMinute, t.TokensPerMinute, t.Models)
+	case t.TokensPerDay < 0 || t.TokensPerMonth < 0:
+		return Invalidf("expected allowances of 0 or more tokens, got %d a day and %d a month", t.TokensPerDay, t.TokensPerMonth)
 	case t.Role.AtLeast(RoleOperator) && t.Tenant != "":
 		return Invalidf("a token of role %s acts for every tenant: leave tenant %s out, or give role tenant or viewer",
 			t.Role, t.Tenant)

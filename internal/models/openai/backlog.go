@@ -124,9 +124,13 @@ func (a *admission) untilRefused(ctx context.Context) (_ context.Context, done f
 	}
 }
 
-// awaitTokens is reserveTokens for a backlog, which a limit slows down instead of failing it.
+// awaitTokens is reserveTokens for a backlog, which a limit slows down instead of failing it. It does not wait for an allowance
+// to return.
 func (a *admission) awaitTokens(ctx context.Context, tokens int) error {
-	for ctx.Err() == nil && a.reserveTokens(tokens, time.Now()) != nil {
+	for ctx.Err() == nil {
+		if err := a.reserveTokens(tokens, time.Now()); err == nil || asError(err).Code == codeAllowance {
+			return err
+		}
 		select {
 		case <-ctx.Done():
 		case <-time.After(100 * time.Millisecond):

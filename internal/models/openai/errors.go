@@ -63,7 +63,8 @@ func (e *Error) typeIn(d dialect) string {
 // isServerFault reports whether the error is a failure or a lack of capacity, rather than the client's mistake or a
 // fault of the host that has its media.
 func (e *Error) isServerFault() bool {
-	return e.Status >= http.StatusInternalServerError && e.Code != codeMediaHost || e.Status == http.StatusTooManyRequests
+	return e.Status >= http.StatusInternalServerError && e.Code != codeMediaHost ||
+		e.Status == http.StatusTooManyRequests && (e.Code != codeAllowance || e.fromEngine)
 }
 
 // label names the error in usage records.

@@ -46,6 +46,8 @@ type Caller struct {
 	// The limits of an inference key. Zero values mean none.
 	Models                             []string // names or aliases
 	RequestsPerMinute, TokensPerMinute int
+	work.Allowance
+	Spent work.Spending // as it was last stored
 }
 
 // Allows reports whether the caller's key is good for a model under one of its names. The plain names stand for each

@@ -28,6 +28,9 @@ type Limits struct {
 	keys    map[string]keyLoad // of the keys that have limits of their own
 	lanes   map[laneID]*lane
 
+	spenders map[string]*spender // the keys with allowances
+	storeDue chan struct{}       // see StoreDue
+
 	stopping bool                                   // see RefuseBacklogs
 	backlogs map[*admission]context.CancelCauseFunc // those that wait
 }
@@ -102,6 +105,7 @@ type admission struct {
 	load           *tenantLoad
 	ofKey          *keyRequests
 	budgets        []*tokenBudget
+	spender        *spender // nil unless its key has an allowance
 	reservedTokens int
 	own            openRequests
 
@@ -132,6 +136,10 @@ func (l *Limits) admit(c Caller, now time.Time) (*admission, error) {
 	key := l.loadOfKey(c)
 	a := &admission{limits: l, laneID: laneID{tenant: tenant, key: c.Key}, load: load}
 	a.budgets = slices.DeleteFunc([]*tokenBudget{load.tokens, key.tokens}, func(b *tokenBudget) bool { return b == nil })
+	a.spender = l.spenderOf(c, now)
+	if err := a.spender.checkSpent(now); err != nil {
+		return nil, err
+	}
 	// A batch may queue behind its own requests. reserveTokens refuses whatever turns out to be no backlog.
 	if open := load.byKey[c.Key]; open == nil || open.count < batchSize {
 		if err := a.checkBudgets(now); err != nil {
@@ -209,6 +217,9 @@ func (a *admission) enter(model string, useLane bool) (backlog bool, err error) 
 
 // checkBudgets refuses a request if no token is left for it. The caller holds the lock.
 func (a *admission) checkBudgets(now time.Time) error {
+	if err := cmp.Or(a.spender.checkSpent(now), a.spender.checkReserved(now)); err != nil {
+		return err
+	}
 	for _, b := range a.budgets {
 		if b.balance.TokensAt(now) <= float64(b.reserved) { // The retry delay ignores reservations, which may soon be returned.
 			return Refusal(work.CodeRate, fmt.Sprintf("%s, with %d reserved for requests in flight",
@@ -233,6 +244,9 @@ func (a *admission) reserveTokens(tokens int, now time.Time) error {
 func (a *admission) setReserved(tokens int) {
 	for _, b := range a.budgets {
 		b.reserved += tokens - a.reservedTokens
+	}
+	if a.spender != nil {
+		a.spender.reserved += int64(tokens - a.reservedTokens)
 	}
 	a.reservedTokens = tokens
 }
@@ -294,6 +308,7 @@ func (a *admission) settle(tokens int, now time.Time) {
 	a.limits.mu.Lock()
 	defer a.limits.mu.Unlock()
 	a.setReserved(0)
+	a.limits.spend(a.spender, int64(tokens), now)
 	for _, b := range a.budgets {
 		bucket := b.balance
 		for left := min(tokens, maxMinutes*bucket.Burst()); left > 0; left -= bucket.Burst() { // A bucket gives at most its burst at a time.

@@ -54,6 +54,7 @@ func (s *modelAPI) gatewayCaller(c caller) openai.Caller {
 		out.Models = t.Models
 		out.RequestsPerMinute = t.RequestsPerMinute
 		out.TokensPerMinute = t.TokensPerMinute
+		out.Allowance, out.Spent = t.Allowance, t.Spent
 		if !valid { // The key has just been revoked. Deny all models by allowing only an impossible name.
 			out.Models = []string{"\x00"}
 		}

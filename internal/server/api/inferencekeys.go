@@ -57,6 +57,12 @@ func (s *tokenAPI) updateToken(ctx context.Context, in *struct {
 			t.PreviousExpires = min(t.PreviousExpires, t.Expires)
 		}
 	}
+	wasCounted := t.Allowance != work.Allowance{}
+	t.TokensPerDay = *cmp.Or(in.Body.TokensPerDay, &t.TokensPerDay)
+	t.TokensPerMonth = *cmp.Or(in.Body.TokensPerMonth, &t.TokensPerMonth)
+	if !wasCounted && t.Allowance != (work.Allowance{}) {
+		t.Spent = s.Models.LoggedSpending(ctx, t.ID)
+	}
 	t.Models = *cmp.Or(in.Body.Models, &t.Models)
 	t.RequestsPerMinute = *cmp.Or(in.Body.RequestsPerMinute, &t.RequestsPerMinute)
 	t.TokensPerMinute = *cmp.Or(in.Body.TokensPerMinute, &t.TokensPerMinute)

@@ -80,8 +80,15 @@ func (s *tokenAPI) tokenInfo(t work.Token) apitype.TokenInfo {
 		Expires:  query.OptionalTime(t.Expires),
 		Expired:  t.Expired(work.TimeOf(s.now())),
 	}
-	if len(t.Models)+t.RequestsPerMinute+t.TokensPerMinute > 0 { // Some limit is set.
-		out.Limits = &apitype.TokenLimits{Models: t.Models, RequestsPerMinute: t.RequestsPerMinute, TokensPerMinute: t.TokensPerMinute}
+	if t.HasLimits() {
+		out.Limits = &apitype.TokenLimits{
+			Models: t.Models, RequestsPerMinute: t.RequestsPerMinute, TokensPerMinute: t.TokensPerMinute,
+			TokensPerDay: t.TokensPerDay, TokensPerMonth: t.TokensPerMonth,
+		}
+	}
+	if t.Allowance != (work.Allowance{}) {
+		spent := s.Models.Limits.Spent(t.ID, t.Spent, s.now())
+		out.SpentToday, out.SpentThisMonth = spent.Day, spent.Month
 	}
 	if used, knownSince := s.KeyUse.Last(t.ID); !used.IsZero() {
 		out.LastUsed = &used
@@ -140,6 +147,7 @@ func (s *tokenAPI) issueToken(ctx context.Context, spec apitype.TokenSpec) (issu
 		t.Models = l.Models
 		t.RequestsPerMinute = l.RequestsPerMinute
 		t.TokensPerMinute = l.TokensPerMinute
+		t.TokensPerDay, t.TokensPerMonth = l.TokensPerDay, l.TokensPerMonth
 	}
 	if c := callerFrom(ctx); c.Role != asAdmin {
 		if err := s.restrictToCaller(&t, c); err != nil {

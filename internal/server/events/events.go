@@ -214,6 +214,8 @@ func describeCluster(f engine.Fact) string {
 		return "tenant " + f.Name + " is removed"
 	case engine.TokenSet:
 		return describeToken(f.Token)
+	case engine.TokenSpent:
+		return fmt.Sprintf("key %s has used %d tokens today, and %d this month", f.ID, f.Spent.Day, f.Spent.Month)
 	case engine.TokenRemoved:
 		return "token " + f.ID + " is revoked"
 	case engine.ModelDefinitionSet:

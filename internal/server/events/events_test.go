@@ -111,6 +111,7 @@ var descriptions = []struct {
 	{engine.TenantSet{Tenant: work.Tenant{Name: "ann"}}, "tenant ann is configured"},
 	{engine.TenantRemoved{Name: "ann"}, "tenant ann is removed"},
 	{engine.TokenSet{Token: work.Token{ID: "abc", Name: "ci", Role: work.RoleTenant, Tenant: "ann"}}, "token abc (ci) is issued, role tenant of tenant ann"},
+	{engine.TokenSpent{ID: "abc", Spent: work.Spending{Day: 1, Month: 2}}, "key abc has used 1 tokens today, and 2 this month"},
 	{engine.TokenRemoved{ID: "abc"}, "token abc is revoked"},
 	{engine.ModelDefinitionSet{Name: "m", Model: []byte("{}")}, "model m is configured"},
 	{engine.ModelDefinitionSet{Name: "m"}, "model m is removed"},

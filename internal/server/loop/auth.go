@@ -38,6 +38,12 @@ func (l *Loop) refreshAuth(facts []engine.Fact) {
 		case engine.TokenSet:
 			l.tokens.set(f.Token)
 			tokensChanged = true
+		case engine.TokenSpent:
+			if t, exists := l.tokens.Get(f.ID); exists {
+				t.Spent = f.Spent
+				l.tokens.set(t)
+				tokensChanged = true
+			}
 		case engine.TokenRemoved:
 			l.tokens.remove(f.ID)
 			tokensChanged = true

@@ -209,6 +209,7 @@ func (s *Serving) Run(ctx context.Context) {
 
 	wg.Go(func() { s.reloader.retryConfigured(ctx) })
 	wg.Go(func() { s.publishDeclared(ctx) })
+	wg.Go(func() { s.keepSpending(ctx) })
 	wg.Go(func() { s.pool.followSelectors(ctx, s.endpoint, s.requestSync) })
 	wg.Go(func() {
 		for {

@@ -198,10 +198,24 @@ func (am *Admin) OverrideMode(ev OverrideMode) error {
 // SetToken creates or replaces a token.
 func (am *Admin) SetToken(t work.Token) error {
 	err := am.registry.ValidateToken(t, am.Quota.Tenant(t.Tenant) != nil)
-	if err == nil {
-		am.Emit(state.TokenSet{Token: t})
+	if err != nil {
+		return err
 	}
-	return err
+	if old, _ := am.registry.Token(t.ID); old.Spent != (work.Spending{}) { // Its requests have gone on since the caller read it.
+		t.Spent = t.Spent.Merged(old.Spent, am.Now)
+	}
+	am.Emit(state.TokenSet{Token: t})
+	return nil
+}
+
+// SpendTokens ignores keys that have been revoked meanwhile.
+func (am *Admin) SpendTokens(spent map[string]work.Spending) {
+	for _, id := range slices.Sorted(maps.Keys(spent)) {
+		t, known := am.registry.Token(id)
+		if merged := t.Spent.Merged(spent[id], am.Now); known && merged != t.Spent {
+			am.Emit(state.TokenSpent{ID: id, Spent: merged})
+		}
+	}
 }
 
 // RemoveToken revokes a token.

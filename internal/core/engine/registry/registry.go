@@ -21,6 +21,11 @@ type (
 		ID     string `json:"id"`
 		Tenant string `json:"tenant,omitempty"`
 	}
+	// TokenSpent replaces what a key has used of its allowance.
+	TokenSpent struct {
+		ID    string        `json:"id"`
+		Spent work.Spending `json:"spent"`
+	}
 	// ModelDefinitionSet creates or replaces a model definition, or removes it if Model is empty.
 	ModelDefinitionSet struct {
 		Name  string          `json:"name"`
@@ -31,6 +36,7 @@ type (
 // Kind names the fact (state change) in the journal and in the event stream.
 func (TokenSet) Kind() string           { return "token.set" }
 func (TokenRemoved) Kind() string       { return "token.removed" } // see TokenSet.Kind
+func (TokenSpent) Kind() string         { return "token.spent" }   // see TokenSet.Kind
 func (ModelDefinitionSet) Kind() string { return "served.set" }    // see TokenSet.Kind
 
 // The registry is bounded because all of it is written to every snapshot.
@@ -59,6 +65,11 @@ func (r *Registry) Apply(f any) {
 		r.tokens[f.Token.ID] = f.Token
 	case TokenRemoved:
 		delete(r.tokens, f.ID)
+	case TokenSpent:
+		if t, known := r.tokens[f.ID]; known {
+			t.Spent = f.Spent
+			r.tokens[f.ID] = t
+		}
 	case ModelDefinitionSet:
 		r.sortedModels = nil
 		r.modelDefinitions[f.Name] = f.Model

@@ -32,6 +32,7 @@ type (
 	DefaultsSet             = quota.DefaultsSet
 	TenantRemoved           = quota.TenantRemoved
 	TokenSet                = registry.TokenSet
+	TokenSpent              = registry.TokenSpent
 	TokenRemoved            = registry.TokenRemoved
 	ModelDefinitionSet      = registry.ModelDefinitionSet
 	Booked                  = calendar.Booked
@@ -370,7 +371,7 @@ var FactTypes, taskFields = indexFacts(
 	Resuming{}, Resumed{}, MoveFailed{}, SizeSet{}, RestartPlanned{}, RestartCancelled{}, Resizing{}, Resized{},
 	ModeSet{}, ShadowDecision{}, SpecChanged{}, Warned{}, TerminalAttached{}, TasksPurged{}, Booked{},
 	BookingReviewed{}, BookingEnded{}, ModelDefinitionSet{}, StartTimeReached{}, WebhookFinished{}, PodBindingChanged{},
-	StatusNoted{}, NodeSetChanged{}, FloorSet{}, ClaimChanged{}, PutAtRisk{}, ClockSet{},
+	StatusNoted{}, NodeSetChanged{}, FloorSet{}, ClaimChanged{}, PutAtRisk{}, ClockSet{}, TokenSpent{},
 )
 
 func indexFacts(facts ...Fact) (map[string]reflect.Type, map[reflect.Type][]int) {

@@ -33,7 +33,7 @@ func (pt *PassTriggers) Observe(f Fact) {
 		SlicesCreated, Started, Exited, ProcessStateUnknown, StartProgressed, Suspending, Suspended, Resuming, Resumed, Resizing,
 		Renewed, ReleaseRequested, Warned, Checkpointed, UtilisationClassified, RestartPlanned, RestartCancelled, ShadowDecision,
 		StatusNoted, Faulted, HostSharingChanged, ScaleOutRequested, TokenSet, TokenRemoved, ModelDefinitionSet, TasksPurged, WebhookFinished,
-		PutAtRisk:
+		PutAtRisk, TokenSpent:
 		// None of these needs a full pass.
 	case StateChanged:
 		pt.requestPassForState(f)
