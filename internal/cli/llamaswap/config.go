@@ -21,11 +21,13 @@ type Options struct {
 	LookupEnv func(string) (string, bool) // resolves ${env.NAME}
 	Dir       string                      // llama-swap's working directory, an absolute path
 	MaxGPUs   int                         // GPUs of the pool's largest host; 0 means unknown
+
+	TenantsOf func(model string) []string // says who may use a peer's model, which is left out if nobody may
 }
 
 // Config is a converted configuration.
 type Config struct {
-	Models []*Model // in the order of the file, with the selectors last
+	Models []*Model // in the order of the file, then those of its peers, and the selectors last
 	Notes  []Note
 }
 
@@ -33,7 +35,8 @@ type Config struct {
 type Model struct {
 	Spec    apitype.ModelSpec
 	Preload bool
-	Err     error // why it cannot be imported; then only Spec.Name is meaningful
+	Key     string // for a peer's model: the value of its secret
+	Err     error  // why it cannot be imported; then only Spec.Name is meaningful
 }
 
 // Note reports a setting that was dropped or changed.
@@ -69,7 +72,7 @@ func Parse(path string, b []byte, o Options) (*Config, error) {
 	if !child(root, "services").Null && child(root, "models").Null {
 		return nil, root.Errorf("%s", engine.ComposeAdvice)
 	}
-	if models := child(root, "models"); len(models.Entries) == 0 {
+	if len(child(root, "models").Entries)+len(child(root, "peers").Entries) == 0 {
 		return nil, root.Errorf("expected a llama-swap configuration, whose top-level key models maps each name to a cmd")
 	}
 	c := &converter{Options: o, noteIndex: map[noteKey]int{}, byName: map[string]*Model{}}
@@ -80,7 +83,7 @@ func Parse(path string, b []byte, o Options) (*Config, error) {
 	global := section{converter: c, macros: c.macros}
 	err = global.decode(root, "", map[string]any{
 		"globalTTL": &c.globalTTL, "healthCheckTimeout": &c.startTimeout,
-		"models": nil, "macros": nil, "groups": nil, "routing": nil, "hooks": nil, "selectors": nil,
+		"models": nil, "macros": nil, "groups": nil, "routing": nil, "hooks": nil, "selectors": nil, "peers": nil,
 	})
 	if err != nil {
 		return nil, err
@@ -89,10 +92,14 @@ func Parse(path string, b []byte, o Options) (*Config, error) {
 		c.Models = append(c.Models, c.convertModel(e))
 	}
 	c.indexNames()
+	remotes, err := global.convertPeers(root)
+	if err != nil {
+		return nil, err
+	}
 	if err := global.convertRouting(root); err != nil {
 		return nil, err
 	}
-	c.Models = append(c.Models, c.selectors...)
+	c.Models = slices.Concat(c.Models, remotes, c.selectors)
 	for _, m := range c.Models {
 		m.Err = cmp.Or(m.Err, m.Spec.CheckForm())
 	}
@@ -206,8 +213,6 @@ func advice(key string, known []string) string {
 	switch key {
 	case "apiKeys":
 		return "import each key, so that its clients keep working: gpupool tokens create --key-file FILE"
-	case "peers":
-		return "remote models are not supported"
 	case "profiles":
 		return "not supported: point a name at another model with models set --alias"
 	case "matrix":
@@ -234,6 +239,16 @@ func advice(key string, known []string) string {
 		return "not supported"
 	}
 	name := key[strings.LastIndex(key, ".")+1:]
+	if strings.HasPrefix(key, "peers.") {
+		switch name {
+		case "enablePassthroughAuth":
+			return "not supported: a caller's key never leaves; give the peer an apiKey"
+		case "timeouts":
+			return "see --stall-timeout of gpupool models set"
+		case "catalog", "tailcatKey":
+			return "not supported"
+		}
+	}
 	closest := input.Closest(name, known)
 	// Prefer a key that differs only in case and separators, such as cmdStop for cmd_stop.
 	if i := slices.IndexFunc(known, func(k string) bool { return strings.EqualFold(k, strings.NewReplacer("_", "", "-", "").Replace(name)) }); i >= 0 {

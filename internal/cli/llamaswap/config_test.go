@@ -16,7 +16,10 @@ import (
 
 func options(dir string) Options {
 	env := map[string]string{"LLAMA_HOME": "/opt/llama", "TEMP": "0.5", "NAME": "from env", "SECRET": "hunter2"}
-	return Options{Dir: dir, MaxGPUs: 4, LookupEnv: func(name string) (string, bool) { v, ok := env[name]; return v, ok }}
+	return Options{
+		Dir: dir, MaxGPUs: 4, LookupEnv: func(name string) (string, bool) { v, ok := env[name]; return v, ok },
+		TenantsOf: func(string) []string { return []string{"lab"} },
+	}
 }
 
 func notesOf(c *Config) string {

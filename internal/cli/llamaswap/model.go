@@ -19,6 +19,8 @@ func (m *Model) Fields() []string {
 		"set_params", "start_timeout", "stop_command", "strip_params", "ttl", "unlisted", "unloads", "upstream_name"}
 	if m.Spec.IsSelector() {
 		fields = []string{"targets", "unlisted"}
+	} else if m.Spec.IsRemote() {
+		fields = []string{"aliases", "presets", "secrets", "set_params", "strip_params"}
 	}
 	// Add every other field that the import has set, such as gpus or pinned.
 	fields = append(fields, m.Spec.Diff(apitype.ModelSpec{Name: m.Spec.Name})...)

@@ -54,7 +54,7 @@ func (a *app) modelImport() *cobra.Command {
 		Args:  cobra.ExactArgs(1),
 		Long: `Adds each model of a llama-swap configuration with its command, macros, aliases, environment, TTL,
 health path and request filters, and its selectors. It lists every setting that was dropped or
-changed.
+changed. With --for, the models of its peers become remote models, and their keys become secrets.
 
 Importing again updates the models that differ from the file. It keeps what the file cannot
 express, such as their tenants, and removes nothing. ${env.NAME} comes from this shell.
@@ -98,6 +98,14 @@ func (a *app) importModels(ctx context.Context, path string, flags importFlags) 
 	if serverErr == nil {
 		options.MaxGPUs, serverErr = largestHostGPUs(ctx, api, flags.pool)
 	}
+	options.TenantsOf = func(name string) []string {
+		if len(flags.tenants) == 0 && serverErr == nil {
+			if stored, err := api.Model(ctx, name); err == nil && stored.Spec != nil && stored.Spec.IsRemote() {
+				return stored.Spec.Tenants
+			}
+		}
+		return flags.tenants
+	}
 	config, parseErr := llamaswap.Parse(path, b, options)
 	switch {
 	case parseErr != nil:
@@ -120,7 +128,10 @@ func (a *app) importModels(ctx context.Context, path string, flags importFlags) 
 		}
 	}
 	for _, m := range config.Models {
-		if m.Spec.Tenants = flags.tenants; m.Spec.NeedsEngine() {
+		if !m.Spec.IsRemote() {
+			m.Spec.Tenants = flags.tenants
+		}
+		if m.Spec.NeedsEngine() {
 			m.Spec.Pool = flags.pool
 			m.Spec.User = flags.user
 			m.Spec.Env = slices.Concat(shellEnv, m.Spec.Env)
@@ -185,6 +196,11 @@ func (out *importedModel) apply(ctx context.Context, api *client.Client, m *llam
 			out.Result = "unchanged"
 		}
 	}
+	if m.Key != "" && !dryRun {
+		if err := api.PutSecret(ctx, "models", m.Spec.Secrets[0], m.Key); err != nil {
+			return err
+		}
+	}
 	switch {
 	case dryRun || out.Result == "unchanged":
 		return nil
@@ -229,6 +245,9 @@ func (r *importResult) write(w io.Writer, wide bool, width int) {
 			row[2] = strings.Join(m.Spec.Aliases, ", ")
 			row[3] = m.Spec.TTL
 			row[4] = cmp.Or(quoteWords(m.Spec.Command), "--targets "+strings.Join(m.Spec.Targets, ","))
+			if m.Spec.IsRemote() {
+				row[4] = "--url " + m.Spec.URL
+			}
 		}
 		rows = append(rows, row[:len(head)])
 		if m.Error != "" {

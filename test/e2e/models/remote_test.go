@@ -321,8 +321,28 @@ func TestRemoteHowTo(t *testing.T) {
 	t.Parallel()
 	s, p := harness.Serve(t, "1xH100-80GB"), newProvider(t, "openai")
 	addWitness(t, s, "big", "")
-	s.MustRun("tokens", "create", "--role", "inference")
+	s.MustRun("tokens", "create", "--role", "inference", "--name", "wiki")
 	for _, command := range s.FollowGuide("docs/remote-models.md", t.TempDir(), "PROVIDER_KEY="+providerKey, "PROVIDER_URL="+p.URL+"/v1") {
 		t.Errorf("failed: %s", command)
+	}
+}
+
+func TestImportedPeerAnswers(t *testing.T) {
+	t.Parallel()
+	s, p := newRemoteTeam(t), newProvider(t, "openai")
+	file := filepath.Join(t.TempDir(), "llama-swap.yaml")
+	harness.Must(t, os.WriteFile(file, fmt.Appendf(nil, "peers: {router: {proxy: %q, apiKey: %s, models: [frontier]}}", p.URL, providerKey), 0o600))
+	unittest.Contains(t, "without tenants", s.MustRun("models", "import", file), "peers: not imported: give --for")
+	unittest.Equal(t, "requests that went out", len(p.take()), 0)
+	for _, c := range []struct{ flags, want string }{
+		{"--for ann --dry-run", "--url " + p.URL + "/v1"}, {"--for ann -o json", `"added"`}, {"-o json", `"unchanged"`},
+	} {
+		got := s.MustRun(append([]string{"models", "import", file}, strings.Fields(c.flags)...)...)
+		unittest.Contains(t, c.flags, got, c.want)
+		unittest.Equal(t, "it prints the key", strings.Contains(got, providerKey), false)
+	}
+	for _, name := range []string{"frontier", "router/frontier"} {
+		unittest.Equal(t, name, s.ann.chat(name).status, http.StatusOK)
+		unittest.Equal(t, "another tenant", s.bob.chat(name).status, http.StatusNotFound)
 	}
 }
