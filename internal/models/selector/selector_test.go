@@ -210,3 +210,19 @@ func TestWishes(t *testing.T) {
 		unittest.Equal(t, what+": stays", w.Pending(), c.stays)
 	}
 }
+
+func TestRemoteTakesOverAfterThePatience(t *testing.T) {
+	r := Request{Order: []string{"big", "cloud"}, Patience: 2 * time.Second}
+	move := func(queuedFor, bigWait time.Duration, cloud schedule.Outlook) string {
+		target, _ := Move(r, "big", queuedFor, func(name string) schedule.Outlook {
+			return map[string]schedule.Outlook{"big": {Wait: bigWait}, "cloud": cloud}[name]
+		})
+		return target
+	}
+	cloud := schedule.Outlook{Remote: true, Awake: true, Wait: time.Second}
+	unittest.Equal(t, "before it", move(time.Second, time.Minute, cloud), "")
+	unittest.Equal(t, "after it", move(2*time.Second, time.Minute, cloud), "cloud")
+	unittest.Equal(t, "if big is about to begin", move(2*time.Second, time.Millisecond, cloud), "")
+	cloud.Failing = true
+	unittest.Equal(t, "if the remote fails", move(time.Minute, time.Minute, cloud), "")
+}
