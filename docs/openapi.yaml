@@ -1419,6 +1419,9 @@ components:
         reason:
           description: Why it is not awake, unless it simply has no requests; or why it runs partly on the CPU
           type: string
+        remote:
+          description: A server elsewhere answers for it, so it is always awake
+          type: boolean
         revision:
           $ref: "#/components/schemas/ModelRevision"
           description: The state of its latest change, until that has replaced all engines; for operators and admins
@@ -1455,6 +1458,9 @@ components:
             - asleep
             - cold
           type: string
+        takes_salt:
+          description: It keeps apart the cached prompts of another gpupool's callers, by their cache_salt
+          type: boolean
         targets:
           description: "For a selector: the targets that the caller may use, best first. It has the state of the readiest, and the kind and context of the first"
           items:
@@ -2172,6 +2178,11 @@ components:
           description: Estimated GPU hours if all models in use stayed awake, bin-packed onto GPUs by memory
           format: double
           type: number
+        went_out:
+          additionalProperties:
+            $ref: "#/components/schemas/RemoteUsage"
+          description: What remote models answered, by the went_out of the request log
+          type: object
       required:
         - days
         - hours
@@ -2265,6 +2276,14 @@ components:
           description: Seconds that it waited for its engine to wake
           format: double
           type: number
+        went_out:
+          description: "Why a remote model got it: as requested, or because a selector's better target was cold, full or failing"
+          enum:
+            - requested
+            - cold
+            - full
+            - failing
+          type: string
       required:
         - at
         - model
@@ -2341,6 +2360,11 @@ components:
           description: Estimated GPU hours if all models in use stayed awake, bin-packed onto GPUs by memory
           format: double
           type: number
+        went_out:
+          additionalProperties:
+            $ref: "#/components/schemas/RemoteUsage"
+          description: What remote models answered, by the went_out of the request log
+          type: object
       required:
         - hours
         - held_gpu_hours
@@ -2786,6 +2810,16 @@ components:
           type:
             - string
             - "null"
+        url:
+          description: "For a remote model: the base URL of its API. secrets then names its key, upstream_name its name there, and tenants is required"
+          examples:
+            - https://api.example.com/v1
+          maxLength: 2048
+          pattern: ^[^\x00]*$
+          patternDescription: a string without a zero byte
+          type:
+            - string
+            - "null"
         user:
           description: "Unix user of the engine; default: the user who adds it unless that is root, else process.users.models, else process.default_user, else the server's own"
           maxLength: 256
@@ -2950,6 +2984,13 @@ components:
         rotated:
           format: date-time
           type: string
+        spent_this_month:
+          format: int64
+          type: integer
+        spent_today:
+          description: Tokens that a key with an allowance has used, in UTC
+          format: int64
+          type: integer
         tenant:
           description: Absent if the token belongs to no tenant
           type: string
@@ -3611,6 +3652,23 @@ components:
           type: array
       required:
         - items
+      type: object
+    RemoteUsage:
+      additionalProperties: false
+      properties:
+        completion_tokens:
+          format: int64
+          type: integer
+        prompt_tokens:
+          format: int64
+          type: integer
+        requests:
+          format: int64
+          type: integer
+      required:
+        - requests
+        - prompt_tokens
+        - completion_tokens
       type: object
     Removal:
       additionalProperties: false
@@ -5779,6 +5837,13 @@ components:
         rotated:
           format: date-time
           type: string
+        spent_this_month:
+          format: int64
+          type: integer
+        spent_today:
+          description: Tokens that a key with an allowance has used, in UTC
+          format: int64
+          type: integer
         tenant:
           description: Absent if the token belongs to no tenant
           type: string
@@ -5810,10 +5875,26 @@ components:
           type:
             - integer
             - "null"
+        tokens_per_day:
+          description: Its allowance of prompt and output tokens for each day, in UTC
+          format: int64
+          maximum: 1000000000000000
+          minimum: 0
+          type:
+            - integer
+            - "null"
         tokens_per_minute:
           description: Maximum prompt and output tokens per minute for this API token
           format: int64
           maximum: 1000000000
+          minimum: 0
+          type:
+            - integer
+            - "null"
+        tokens_per_month:
+          description: The same for each calendar month
+          format: int64
+          maximum: 1000000000000000
           minimum: 0
           type:
             - integer
@@ -5900,10 +5981,26 @@ components:
           type:
             - integer
             - "null"
+        tokens_per_day:
+          description: Its allowance for each day, in UTC; 0 removes it
+          format: int64
+          maximum: 1000000000000000
+          minimum: 0
+          type:
+            - integer
+            - "null"
         tokens_per_minute:
           description: Maximum prompt and output tokens per minute; 0 removes the limit
           format: int64
           maximum: 1000000000
+          minimum: 0
+          type:
+            - integer
+            - "null"
+        tokens_per_month:
+          description: The same for each calendar month
+          format: int64
+          maximum: 1000000000000000
           minimum: 0
           type:
             - integer
