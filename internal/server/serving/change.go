@@ -23,7 +23,7 @@ func (s *Serving) Put(ctx context.Context, spec apitype.ModelSpec, caller *work.
 		user, err := s.Machine.resolveUser(spec.User, caller)
 		def := newStored(spec, user, old)
 		def.ExpirePrepared()
-		if old != nil && spec.Tenants == nil { // Forgetting a flag must not open the model to everyone.
+		if old != nil && spec.Tenants == nil && !becomesRemote(old, &def) { // Forgetting a flag must not open the model to everyone.
 			def.Tenants = old.Tenants
 		}
 		if err == nil {
@@ -73,6 +73,9 @@ func (s *Serving) Update(ctx context.Context, name string, u apitype.ModelUpdate
 		base := old.At(old.History.Base())
 		if def, err = base.Updated(u); err != nil {
 			return def, err
+		}
+		if becomesRemote(old, &def) && !names("tenants") {
+			def.Tenants = nil
 		}
 		if def.IsRemote() || old.IsRemote() {
 			if err := cmp.Or(s.derive(ctx, &def), checkKeyStays(old.ModelSpec, def.ModelSpec, u)); err != nil {

@@ -41,6 +41,9 @@ func beginsToNeedSalt(old, def *catalog.Model) bool {
 	return after.NeedsSalt() && !before.NeedsSalt()
 }
 
+// becomesRemote reports whether a change must name its tenants anew. Those of a model here were never asked to let prompts leave.
+func becomesRemote(old, def *catalog.Model) bool { return def.IsRemote() && !old.IsRemote() }
+
 // checkKeyStays keeps a change of the URL from sending one provider's key to another.
 func checkKeyStays(old, def apitype.ModelSpec, u apitype.ModelUpdate) error {
 	from, errFrom := old.BaseURL()

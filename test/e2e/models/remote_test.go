@@ -81,6 +81,23 @@ func TestAddChecksARemote(t *testing.T) {
 	unittest.Equal(t, "a tenant that was shut out", s.bob.chat("cloud").status, http.StatusNotFound)
 }
 
+// Whom a model here was open to says nothing of whose prompts may leave.
+func TestARemoteInheritsNoTenants(t *testing.T) {
+	t.Parallel()
+	s, p := newRemoteTeam(t), newProvider(t, "openai")
+	s.MustRun(p.flags("cloud", "--for", "ann")...)
+	s.MustRun("models", "add", "auto", "--targets", "cloud", "--for", "bob")
+	api, spec := s.Ready(t.Context()), apitype.ModelSpec{Name: "cloud", URL: p.URL, UpstreamName: "frontier", Secrets: []string{"KEY"}}
+	_, err := api.PutModel(t.Context(), spec)
+	unittest.Contains(t, "a remote that is replaced", err, "")
+	spec.Name = "auto"
+	_, err = api.PutModel(t.Context(), spec)
+	unittest.Contains(t, "the API", err, "give --for")
+	set := []string{"models", "set", "auto", "--unset", "targets", "--url", p.URL, "--upstream-name", "frontier", "--secret", "KEY"}
+	unittest.Contains(t, "set", s.Run(set...).Output(), "give --for")
+	s.MustRun(append(set, "--for", "bob")...)
+}
+
 func TestWhatARemoteReceives(t *testing.T) {
 	t.Parallel()
 	s, p := newRemoteTeam(t), newProvider(t, "openai")
