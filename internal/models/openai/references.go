@@ -67,8 +67,8 @@ func (x *exchange) checkReferences() error {
 			err = x.refuseReference(spelling, "its definition says which model answers")
 		case name == "conversation", name == "conversation_id", name == "kv_transfer_params", name == "prompt" && isResponsesPath(x.path):
 			err = x.refuseReference(spelling, storedAdvice)
-		case name == "background" && string(value) != "false" && !x.req.stream:
-			err = x.refuseReference(spelling, "its tokens could not be counted, so stream it")
+		case name == "background" && string(value) != "false": // Even a stream would run on after its client has left.
+			err = x.refuseReference(spelling, "its tokens could not be counted, so stream it without that")
 		case name == "tools":
 			err = x.checkTools(value)
 		case name == "input" && isResponsesPath(x.path):

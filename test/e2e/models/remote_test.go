@@ -169,6 +169,7 @@ func TestTenantsShareNothingAtARemote(t *testing.T) {
 		`POST /models/cloud/v1/conversations "items":[]`, `POST /models/cloud/v1/responses/../files "a":1`, `POST /v1/images/generations "prompt":"a"`,
 		`POST /v1/responses "conversation":"conv_1"`, `POST /v1/responses "Conversation":{"id":"conv_1"}`, `POST /v1/responses "prompt":{"id":"pmpt_1"}`,
 		`POST /v1/responses "input":[{"type":"reasoning","id":"rs_unknown","summary":[]}]`, `POST /v1/responses "background":true`,
+		`POST /v1/responses "background":true,"stream":true`,
 		`POST /v1/responses "input":[{"role":"user","content":[{"type":"input_file","file\u005fid":"file-1"}]}]`,
 		`POST /v1/responses "tools":[{"type":"file_search"}]`, `POST /v1/responses "tools":[{"type":"code_interpreter","container":"cntr_1"}]`,
 		`POST /v1/responses "tools":[{"type":"code_interpreter","container":{"type":"auto","file_ids":["file-1"]}}]`,
