@@ -107,7 +107,8 @@ func (x *exchange) proxy(w http.ResponseWriter, arrival event.RequestArrived) er
 	// Estimate the usage if the engine did work but reported none, as after a disconnect.
 	engineDidWork := u.OutputTokens > 0 ||
 		u.Disconnected && !u.Sent.IsZero() || // The client left after the request was sent.
-		u.Error == "" && generatesText(x.path)
+		u.Error == "" && generatesText(x.path) ||
+		u.Error == "" && u.WentOut != "" && readsPrompt(x.path) // A remote bills for embeddings and scores too.
 	if u.PromptTokens == 0 && engineDidWork {
 		u.PromptTokens = arrival.PromptTokens
 		if u.Disconnected && !x.req.stream && generatesText(x.path) { // Assume that it generated at the pace of the SLO.

@@ -142,6 +142,20 @@ X-Api-Key: `+providerKey+`
 	unittest.Contains(t, "report", s.MustRun("report"), "200 tokens as their clients or selectors asked")
 }
 
+// Cohere's /v2/embed and /v2/rerank, and the /rerank of Text Embeddings Inference, have no usage field.
+func TestRemoteWithoutUsageIsEstimated(t *testing.T) {
+	t.Parallel()
+	s, p := newRemoteTeam(t), newProvider(t, "openai")
+	s.MustRun(p.flags("cloud", "--for", "ann")...)
+	p.answerWith(func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, `{"results":[]}`) })
+	body := `{"model":"cloud","query":"` + strings.Repeat("abc ", 1000) + `"}`
+	for _, route := range []string{"POST /v1/messages/count_tokens", "POST /v1/rerank"} {
+		unittest.Equal(t, route, s.ann.send(route, body).status, http.StatusOK)
+	}
+	harness.Until(t.Context(), t, "both are counted", func() bool { return strings.Contains(s.MustRun("models", "show", "cloud"), "2 requests") })
+	unittest.Contains(t, "usage", s.MustRun("models", "show", "cloud"), "; 1005 tokens in")
+}
+
 func TestTenantsShareNothingAtARemote(t *testing.T) {
 	t.Parallel()
 	s, p := newRemoteTeam(t), newProvider(t, "vllm")
