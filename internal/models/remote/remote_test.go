@@ -94,6 +94,34 @@ func TestOutlookFollowsTheRequests(t *testing.T) {
 	expect("after an answer", 2022, 0.5, false)
 }
 
+// sendOnce sends a stream's request to a server with that handler, and reads the answer.
+func sendOnce(t *testing.T, handler http.HandlerFunc) *Remote {
+	server := httptest.NewServer(handler)
+	defer server.Close()
+	r := newRemote(server.URL, "a")
+	resp, _, err := r.Send(t.Context(), Request{Method: http.MethodPost, Path: "/v1/chat/completions", Streams: true})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer resp.Body.Close()
+	_, _ = io.Copy(io.Discard, resp.Body)
+	return r
+}
+
+// OpenRouter, DeepSeek and gpupool send comments while a request waits for its model.
+func TestKeepAlivesAreNoAnswer(t *testing.T) {
+	const wait = 200 * time.Millisecond
+	r := sendOnce(t, func(w http.ResponseWriter, _ *http.Request) {
+		fmt.Fprint(w, ": keep-alive\n\n")
+		_ = http.NewResponseController(w).Flush()
+		time.Sleep(wait)
+		fmt.Fprint(w, "data: {}\n\n")
+	})
+	if got := r.Outlook(time.Now()).Wait; got < wait {
+		t.Errorf("expected a wait of %s or more, got %s", wait, got)
+	}
+}
+
 // These follow the kinds of servers: llama.cpp and OpenRouter show their lists without a key, Anthropic's has pages and lacks
 // aliases, a restricted key of OpenAI's gets 403 for it, and simple servers have none.
 func TestCheck(t *testing.T) {

@@ -213,7 +213,7 @@ func (a *attempt) Read(p []byte) (int, error) {
 	a.stall.Reset(a.stallTimeout)
 	n, err := a.body.Read(p)
 	a.stall.Stop()
-	if n > 0 && a.awaitsByte {
+	if a.awaitsByte && !isKeepAlive(p[:n]) {
 		a.awaitsByte = false
 		a.remote.health.answered(time.Now(), a.began, a.streams)
 	}
@@ -221,6 +221,17 @@ func (a *attempt) Read(p []byte) (int, error) {
 		a.fail(fmt.Errorf("the remote's answer broke off: %w", cmp.Or(context.Cause(a.ctx), err)))
 	}
 	return n, err
+}
+
+// isKeepAlive reports whether a piece has only blank lines and the comments of an event stream, which a remote sends while the
+// request waits there.
+func isKeepAlive(piece []byte) bool {
+	for line := range bytes.Lines(piece) {
+		if line = bytes.TrimSpace(line); len(line) > 0 && line[0] != ':' {
+			return false
+		}
+	}
+	return true
 }
 
 // Close implements io.Closer.
