@@ -122,6 +122,14 @@ func TestKeepAlivesAreNoAnswer(t *testing.T) {
 	}
 }
 
+// llama.cpp returns 501 for embeddings unless it was started for them, which any caller can ask for.
+func TestOnlyFaultsPutARemoteLast(t *testing.T) {
+	for status, want := range map[int]bool{400: false, 429: true, 500: true, 501: false, 508: false, 529: true} {
+		r := sendOnce(t, func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(status) })
+		unittest.Equal(t, fmt.Sprint("a failure after ", status), r.Failure() != "", want)
+	}
+}
+
 // These follow the kinds of servers: llama.cpp and OpenRouter show their lists without a key, Anthropic's has pages and lacks
 // aliases, a restricted key of OpenAI's gets 403 for it, and simple servers have none.
 func TestCheck(t *testing.T) {

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/models/engine"
 )
 
 // defaultStallTimeout is the timeout of OpenAI's and Anthropic's SDKs. A model that reasons may be silent for minutes.
@@ -145,7 +146,7 @@ func (a *attempt) judge(resp *http.Response) error {
 	switch {
 	case status < http.StatusMultipleChoices:
 		return nil
-	case status == http.StatusTooManyRequests, status >= http.StatusInternalServerError && status != http.StatusLoopDetected:
+	case status == http.StatusTooManyRequests, engine.IsFault(status) && status != http.StatusLoopDetected:
 		seconds, _ := strconv.ParseFloat(resp.Header.Get("Retry-After"), 64) // A date counts as none.
 		r.health.failed(time.Now(), fmt.Sprintf("the remote returned status %d", status), time.Duration(min(seconds, 3600)*float64(time.Second)))
 	case status == http.StatusNotFound:
