@@ -145,10 +145,29 @@ func (a *app) importModels(ctx context.Context, path string, flags importFlags) 
 	// its previous owner was updated.
 	for i, m := range config.Models {
 		if result.Models[i].Error != "" {
+			result.dropFailedPeers(&m.Spec, config.Models)
 			result.Models[i] = importModel(ctx, api, m, flags.dryRun)
 		}
 	}
 	return result, ctx.Err()
+}
+
+// dropFailedPeers takes the peers' models that could not be imported out of a selector that has other targets. A peer that is down
+// must not cost the clients a name for the models here.
+func (r *importResult) dropFailedPeers(selector *apitype.ModelSpec, all []*llamaswap.Model) {
+	for i, m := range all {
+		if !m.Spec.IsRemote() || r.Models[i].Error == "" {
+			continue
+		}
+		for _, name := range append([]string{m.Spec.Name}, m.Spec.Aliases...) {
+			if at := slices.Index(selector.Targets, name); at >= 0 && len(selector.Targets) > 1 {
+				selector.Targets = slices.Delete(selector.Targets, at, at+1)
+				r.Notes = append(r.Notes, llamaswap.Note{
+					Setting: "selectors." + selector.Name, Message: "dropped the target " + name + ", which has failed: import again once that is fixed",
+				})
+			}
+		}
+	}
 }
 
 // importDir returns the directory that llama-swap is assumed to have run in.

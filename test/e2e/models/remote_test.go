@@ -378,3 +378,18 @@ func TestImportedPeerAnswers(t *testing.T) {
 		unittest.Equal(t, "another tenant", s.bob.chat(name).status, http.StatusNotFound)
 	}
 }
+
+// The peer takes no salt, so it is refused for two tenants.
+func TestImportKeepsTheSelectorOfARefusedPeer(t *testing.T) {
+	t.Parallel()
+	s, p := newRemoteTeam(t), newProvider(t, "openai")
+	file := filepath.Join(t.TempDir(), "llama-swap.yaml")
+	harness.Must(t, os.WriteFile(file, fmt.Appendf(nil, `
+models: {big: {cmd: "sleep ${PORT}"}}
+peers: {router: {proxy: %q, apiKey: %s, models: [frontier]}}
+selectors: {auto: {strategy: warm, targets: [big, frontier]}}`, p.URL, providerKey), 0o600))
+	unittest.Contains(t, "notes", s.Run("models", "import", file, "--for", "ann,bob").Output(), "selectors.auto: dropped the target frontier")
+	unittest.Contains(t, "the selector", s.MustRun("models", "show", "auto"), "big")
+	s.MustRun("models", "import", file, "--for", "ann")
+	unittest.Contains(t, "once the peer is accepted", s.MustRun("models", "show", "auto"), "big, frontier")
+}
