@@ -322,7 +322,7 @@ func (x *exchange) indexResponseID(id string) {
 // indexItems records the owner of the items in a remote's finished response; see checkItems.
 func (x *exchange) indexItems(document []byte) {
 	const maxItems = 1000
-	if !x.model.IsRemote() || !isResponsesPath(x.path) {
+	if !isResponsesPath(x.path) || !x.model.IsRemote() {
 		return
 	}
 	o, _ := parseObject(document) // Anything else has no items.
