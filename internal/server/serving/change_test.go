@@ -160,8 +160,10 @@ func TestEachFieldIsLiveOrChangesTheLaunch(t *testing.T) {
 		"min_copies": "1", "node_selector": `{"k":"v"}`,
 	}
 	byKind := map[reflect.Kind]string{reflect.String: `"1m"`, reflect.Slice: `["A=b"]`, reflect.Bool: "true", reflect.Int: "2", reflect.Map: `{"k":1}`}
-	// These name the model, an adapter or a selector, or reach the launch only for some engines or once they are resolved.
-	exempt := []string{"name", "source", "source_path", "base", "adapter", "user", "parallel", "upstream_name", "kind", "targets", "patience", "split"}
+	// These name the model, an adapter, a remote or a selector, or reach the launch only for some engines or once they are resolved.
+	exempt := []string{
+		"name", "source", "source_path", "base", "adapter", "user", "parallel", "upstream_name", "kind", "url", "targets", "patience", "split",
+	}
 	for f := range reflect.TypeFor[apitype.ModelSpec]().Fields() {
 		key, _, _ := strings.Cut(f.Tag.Get("json"), ",")
 		if !slices.Contains(exempt, key) {
