@@ -1,4 +1,5 @@
 // Package gather lets the tokens of a stream gather in its socket, so that a busy gateway can relay several at once.
+// Its cost is constant for each connection.
 package gather
 
 import (

@@ -89,7 +89,7 @@ func (r *Remote) newRequest(ctx context.Context, method, path string, isAtRoot b
 	if isAtRoot {
 		base = strings.TrimSuffix(base, "/v1")
 	}
-	req, err := http.NewRequestWithContext(ctx, method, base+path, nil)
+	req, err := http.NewRequestWithContext(ctx, method, base+path, nil) //nolint:gosec // An operator gives the base, and route allows the path.
 	if err != nil {
 		return nil, err
 	}

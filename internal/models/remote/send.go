@@ -46,6 +46,7 @@ type Gatherer interface{ Gather(time.Duration) }
 // returns one record however many have arrived.
 type sleeper struct{}
 
+// Gather implements Gatherer.
 func (sleeper) Gather(d time.Duration) { time.Sleep(d) }
 
 var errStalled = errors.New("it was silent for the model's stall timeout")

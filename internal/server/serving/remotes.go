@@ -46,9 +46,9 @@ func becomesRemote(old, def *catalog.Model) bool { return def.IsRemote() && !old
 
 // checkKeyStays keeps a change of the URL from sending one provider's key to another.
 func checkKeyStays(old, def apitype.ModelSpec, u apitype.ModelUpdate) error {
-	from, errFrom := old.BaseURL()
-	to, errTo := def.BaseURL()
-	if errFrom != nil || errTo != nil || len(def.Secrets) == 0 || from.Host == to.Host || slices.Contains(u.Fields, "secrets") {
+	from, _ := old.BaseURL() // It is nil unless the model is remote.
+	to, _ := def.BaseURL()   // As above.
+	if from == nil || to == nil || len(def.Secrets) == 0 || from.Host == to.Host || slices.Contains(u.Fields, "secrets") {
 		return nil
 	}
 	return work.Invalidf("model %s would send the key for %s to %s: name its secret with --secret, or give --unset secret",
