@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/models/engine"
 )
 
 // defaultStallTimeout is the timeout of OpenAI's and Anthropic's SDKs. A model that reasons may be silent for minutes.
@@ -45,6 +46,7 @@ type Gatherer interface{ Gather(time.Duration) }
 // returns one record however many have arrived.
 type sleeper struct{}
 
+// Gather implements Gatherer.
 func (sleeper) Gather(d time.Duration) { time.Sleep(d) }
 
 var errStalled = errors.New("it was silent for the model's stall timeout")
@@ -145,7 +147,7 @@ func (a *attempt) judge(resp *http.Response) error {
 	switch {
 	case status < http.StatusMultipleChoices:
 		return nil
-	case status == http.StatusTooManyRequests, status >= http.StatusInternalServerError && status != http.StatusLoopDetected:
+	case status == http.StatusTooManyRequests, engine.IsFault(status) && status != http.StatusLoopDetected:
 		seconds, _ := strconv.ParseFloat(resp.Header.Get("Retry-After"), 64) // A date counts as none.
 		r.health.failed(time.Now(), fmt.Sprintf("the remote returned status %d", status), time.Duration(min(seconds, 3600)*float64(time.Second)))
 	case status == http.StatusNotFound:
@@ -213,7 +215,7 @@ func (a *attempt) Read(p []byte) (int, error) {
 	a.stall.Reset(a.stallTimeout)
 	n, err := a.body.Read(p)
 	a.stall.Stop()
-	if n > 0 && a.awaitsByte {
+	if a.awaitsByte && !isKeepAlive(p[:n]) {
 		a.awaitsByte = false
 		a.remote.health.answered(time.Now(), a.began, a.streams)
 	}
@@ -221,6 +223,17 @@ func (a *attempt) Read(p []byte) (int, error) {
 		a.fail(fmt.Errorf("the remote's answer broke off: %w", cmp.Or(context.Cause(a.ctx), err)))
 	}
 	return n, err
+}
+
+// isKeepAlive reports whether a piece has only blank lines and the comments of an event stream, which a remote sends while the
+// request waits there.
+func isKeepAlive(piece []byte) bool {
+	for line := range bytes.Lines(piece) {
+		if line = bytes.TrimSpace(line); len(line) > 0 && line[0] != ':' {
+			return false
+		}
+	}
+	return true
 }
 
 // Close implements io.Closer.

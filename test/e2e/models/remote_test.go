@@ -81,6 +81,23 @@ func TestAddChecksARemote(t *testing.T) {
 	unittest.Equal(t, "a tenant that was shut out", s.bob.chat("cloud").status, http.StatusNotFound)
 }
 
+// Whom a model here was open to says nothing of whose prompts may leave.
+func TestARemoteInheritsNoTenants(t *testing.T) {
+	t.Parallel()
+	s, p := newRemoteTeam(t), newProvider(t, "openai")
+	s.MustRun(p.flags("cloud", "--for", "ann")...)
+	s.MustRun("models", "add", "auto", "--targets", "cloud", "--for", "bob")
+	api, spec := s.Ready(t.Context()), apitype.ModelSpec{Name: "cloud", URL: p.URL, UpstreamName: "frontier", Secrets: []string{"KEY"}}
+	_, err := api.PutModel(t.Context(), spec)
+	unittest.Contains(t, "a remote that is replaced", err, "")
+	spec.Name = "auto"
+	_, err = api.PutModel(t.Context(), spec)
+	unittest.Contains(t, "the API", err, "give --for")
+	set := []string{"models", "set", "auto", "--unset", "targets", "--url", p.URL, "--upstream-name", "frontier", "--secret", "KEY"}
+	unittest.Contains(t, "set", s.Run(set...).Output(), "give --for")
+	s.MustRun(append(set, "--for", "bob")...)
+}
+
 func TestWhatARemoteReceives(t *testing.T) {
 	t.Parallel()
 	s, p := newRemoteTeam(t), newProvider(t, "openai")
@@ -125,6 +142,20 @@ X-Api-Key: `+providerKey+`
 	unittest.Contains(t, "report", s.MustRun("report"), "200 tokens as their clients or selectors asked")
 }
 
+// Cohere's /v2/embed and /v2/rerank, and the /rerank of Text Embeddings Inference, have no usage field.
+func TestRemoteWithoutUsageIsEstimated(t *testing.T) {
+	t.Parallel()
+	s, p := newRemoteTeam(t), newProvider(t, "openai")
+	s.MustRun(p.flags("cloud", "--for", "ann")...)
+	p.answerWith(func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, `{"results":[]}`) })
+	body := `{"model":"cloud","query":"` + strings.Repeat("abc ", 1000) + `"}`
+	for _, route := range []string{"POST /v1/messages/count_tokens", "POST /v1/rerank"} {
+		unittest.Equal(t, route, s.ann.send(route, body).status, http.StatusOK)
+	}
+	harness.Until(t.Context(), t, "both are counted", func() bool { return strings.Contains(s.MustRun("models", "show", "cloud"), "2 requests") })
+	unittest.Contains(t, "usage", s.MustRun("models", "show", "cloud"), "; 1005 tokens in")
+}
+
 func TestTenantsShareNothingAtARemote(t *testing.T) {
 	t.Parallel()
 	s, p := newRemoteTeam(t), newProvider(t, "vllm")
@@ -152,6 +183,7 @@ func TestTenantsShareNothingAtARemote(t *testing.T) {
 		`POST /models/cloud/v1/conversations "items":[]`, `POST /models/cloud/v1/responses/../files "a":1`, `POST /v1/images/generations "prompt":"a"`,
 		`POST /v1/responses "conversation":"conv_1"`, `POST /v1/responses "Conversation":{"id":"conv_1"}`, `POST /v1/responses "prompt":{"id":"pmpt_1"}`,
 		`POST /v1/responses "input":[{"type":"reasoning","id":"rs_unknown","summary":[]}]`, `POST /v1/responses "background":true`,
+		`POST /v1/responses "background":true,"stream":true`,
 		`POST /v1/responses "input":[{"role":"user","content":[{"type":"input_file","file\u005fid":"file-1"}]}]`,
 		`POST /v1/responses "tools":[{"type":"file_search"}]`, `POST /v1/responses "tools":[{"type":"code_interpreter","container":"cntr_1"}]`,
 		`POST /v1/responses "tools":[{"type":"code_interpreter","container":{"type":"auto","file_ids":["file-1"]}}]`,
@@ -345,4 +377,19 @@ func TestImportedPeerAnswers(t *testing.T) {
 		unittest.Equal(t, name, s.ann.chat(name).status, http.StatusOK)
 		unittest.Equal(t, "another tenant", s.bob.chat(name).status, http.StatusNotFound)
 	}
+}
+
+// The peer takes no salt, so it is refused for two tenants.
+func TestImportKeepsTheSelectorOfARefusedPeer(t *testing.T) {
+	t.Parallel()
+	s, p := newRemoteTeam(t), newProvider(t, "openai")
+	file := filepath.Join(t.TempDir(), "llama-swap.yaml")
+	harness.Must(t, os.WriteFile(file, fmt.Appendf(nil, `
+models: {big: {cmd: "sleep ${PORT}"}}
+peers: {router: {proxy: %q, apiKey: %s, models: [frontier]}}
+selectors: {auto: {strategy: warm, targets: [big, frontier]}}`, p.URL, providerKey), 0o600))
+	unittest.Contains(t, "notes", s.Run("models", "import", file, "--for", "ann,bob").Output(), "selectors.auto: dropped the target frontier")
+	unittest.Contains(t, "the selector", s.MustRun("models", "show", "auto"), "big")
+	s.MustRun("models", "import", file, "--for", "ann")
+	unittest.Contains(t, "once the peer is accepted", s.MustRun("models", "show", "auto"), "big, frontier")
 }
