@@ -26,12 +26,17 @@ type office struct {
 	reloadPerGiB  time.Duration
 }
 
+func officeForty() office {
+	return office{"H100-80GB", 4, 240, 16384, strings.Repeat("7b 7b 9b 7b 14b 7b 7b 9b 7b 12b ", 4), workload.OfficeDays{Requests: 4000}, 0}
+}
+
 func officeScenarios() []Scenario {
-	forty := strings.Repeat("7b 7b 9b 7b 14b 7b 7b 9b 7b 12b ", 4)
+	fast := officeForty()
+	fast.gpus, fast.reloadPerGiB = 2, 170*time.Millisecond
 	type days = workload.OfficeDays
 	all := []Scenario{
-		office{"H100-80GB", 4, 240, 16384, forty, days{Requests: 4000}, 0}.scenario("office-forty", 0.95),
-		office{"H100-80GB", 2, 240, 16384, forty, days{Requests: 4000}, 170 * time.Millisecond}.scenario("office-forty-fast", 0.97),
+		officeForty().scenario("office-forty", 0.95),
+		fast.scenario("office-forty-fast", 0.97),
 		office{"H100-80GB", 2, 240, 16384, "8b 14b oss20 7b 4b", days{Requests: 200}, 0}.scenario("office-all-fit", 0.99),
 		office{"RTX-4090", 2, 116, 8192, "8b8 14b4 oss20 7b 4b 8b4 9b8 3b", days{Requests: 2000}, 0}.scenario("office-two-4090", 0.99),
 		office{"RTX-4090", 1, 56, 8192, "8b8 14b4 oss20 7b 4b 8b4", days{Requests: 200, OneUser: true}, 0}.scenario("office-one-4090", 0.91),

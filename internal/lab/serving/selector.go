@@ -17,10 +17,10 @@ import (
 const (
 	RuleGpupool     = "gpupool"      // package selector, with the default patience
 	RuleFirstChoice = "first_choice" // always the first target, as with an alias
-	RuleWarm        = "llama_swap"   // its strategy warm: the first that is ready, else starting, else the first
+	RuleWarm        = "llama_swap"   // its strategy warm: the first that is ready, else starting, else the first; with a remote, spillover
 )
 
-// SelectorScenario is an office on one GPU in which some conversations accept any of several models.
+// SelectorScenario is an office in which some conversations accept any of several models.
 type SelectorScenario struct {
 	Name string
 
@@ -29,9 +29,14 @@ type SelectorScenario struct {
 	percent  int // of the conversations; the others name their model
 	// route returns the targets of a conversation that would ask for a model, best first.
 	route func(model int, selects bool) []int
+
+	hasRemote bool // as the last target of every selector
 }
 
-// SelectorScenarios returns a team that swaps six models, and two rivals that cannot be awake together.
+// GPUs returns the office's number of GPUs.
+func (s SelectorScenario) GPUs() int { return s.office.gpus }
+
+// SelectorScenarios returns a team that swaps six models, two rivals that cannot be awake together, and offices with a remote.
 func SelectorScenarios() []SelectorScenario {
 	threeAlike := func(model int, selects bool) []int { // Models 0, 2 and 4 stand in for each other, as do 1, 3 and 5.
 		targets := []int{model}
@@ -50,8 +55,9 @@ func SelectorScenarios() []SelectorScenario {
 	}
 	type days = workload.OfficeDays
 	return []SelectorScenario{
-		{"selector-4090", office{"RTX-4090", 1, 56, 8192, "8b8 14b4 oss20 7b 4b 8b4", days{Requests: 1000}, 0}, false, 50, threeAlike},
-		{"selector-rivals", office{"L40S", 1, 64, 16384, "14b 9b", days{Requests: 3000}, 0}, true, 99, rivals},
+		{"selector-4090", office{"RTX-4090", 1, 56, 8192, "8b8 14b4 oss20 7b 4b 8b4", days{Requests: 1000}, 0}, false, 50, threeAlike, false},
+		{"selector-rivals", office{"L40S", 1, 64, 16384, "14b 9b", days{Requests: 3000}, 0}, true, 99, rivals, false},
+		remoteScenario("remote-one-gpu", 1), remoteScenario("remote-two-gpus", 2),
 	}
 }
 
@@ -64,6 +70,7 @@ type SelectorScore struct {
 
 	Preferred    float64 `json:"preferred"`     // the share of Selected that their first target answered
 	ModelChanges float64 `json:"model_changes"` // the share of their follow-up turns that got another model than the last
+	TokensOut    float64 `json:"tokens_out"`    // the share of their prompt and output tokens that went to a remote
 }
 
 // CallerScore describes the requests of some callers.
@@ -89,6 +96,7 @@ func (s SelectorScenario) Mean(rule string, firstSeed uint64, seeds int) (mean S
 		add(&mean.Swaps, x.Swaps)
 		add(&mean.Preferred, x.Preferred)
 		add(&mean.ModelChanges, x.ModelChanges)
+		add(&mean.TokensOut, x.TokensOut)
 		addCallers(&mean.Selected, x.Selected)
 		addCallers(&mean.Direct, x.Direct)
 	}
@@ -106,7 +114,7 @@ func (s SelectorScenario) run(rule string, seed uint64) (SelectorScore, error) {
 		}
 	}
 	p := newPool(t, s.office.gpus, c, Objectives{TTFT: 10 * time.Second, ITL: 100 * time.Millisecond})
-	g := &selectorGateway{pool: p, scenario: s, rule: rule, turns: map[int]int{}}
+	g := &selectorGateway{pool: p, scenario: s, rule: rule, turns: map[int]int{}, spilling: map[int][]*selectedRequest{}}
 	g.patience, _ = apitype.ModelSpec{}.ParsePatience() // It is the default.
 	p.sched = g
 	swaps := p.run().Switches
@@ -137,13 +145,16 @@ type selectorGateway struct {
 	nextCheck     work.Time
 	out           []event.Command
 	loads         int
+
+	spilling map[int][]*selectedRequest // by model: the requests that spillOver may still count
 }
 
 // selectedRequest is a request with its choices. A direct one has only one target.
 type selectedRequest struct {
 	*request
 	selector.Request
-	turn selector.Turn
+	turn    selector.Turn
+	wentOut bool
 }
 
 // firstLoadID is above the IDs of the clients' requests.
@@ -196,7 +207,12 @@ func (g *selectorGateway) send(now work.Time, ev event.Event) {
 }
 
 func (g *selectorGateway) outlooks(now work.Time) selector.Outlooks {
-	return func(target string) schedule.Outlook { return g.pool.control.Outlook(now, target) }
+	return func(target string) schedule.Outlook {
+		if target == remoteTarget {
+			return remoteOutlook()
+		}
+		return g.pool.control.Outlook(now, target)
+	}
 }
 
 func (g *selectorGateway) choose(now work.Time, req *request) {
@@ -204,6 +220,9 @@ func (g *selectorGateway) choose(now work.Time, req *request) {
 	r.LLMRequest = new(*r.LLMRequest) // The traffic keeps the model that was drawn.
 	for _, model := range g.scenario.route(r.Model, selector.Bucket("", uint64(r.Chat)) < g.scenario.percent) {
 		r.Order = append(r.Order, engineName(model))
+	}
+	if g.scenario.hasRemote {
+		r.Order = append(r.Order, remoteTarget)
 	}
 	g.turns[r.Chat]++
 	g.selections = append(g.selections, r)
@@ -213,6 +232,8 @@ func (g *selectorGateway) choose(now work.Time, req *request) {
 	var skipped []selector.Skip
 	switch {
 	case len(r.Order) == 1:
+	case g.rule == RuleWarm && g.scenario.hasRemote:
+		target = g.spillOver(now, r)
 	case g.rule == RuleWarm:
 		target = warmest(r.Order, g.outlooks(now))
 	case g.rule == RuleGpupool:
@@ -233,11 +254,15 @@ func warmest(targets []string, outlookOf selector.Outlooks) string {
 }
 
 func (g *selectorGateway) queue(now work.Time, r *selectedRequest, target string, skipped []selector.Skip) {
-	r.Model = parseNumericName(target)
-	g.conversations.Record(now, r.turn, target, false /* isRemote */)
+	g.conversations.Record(now, r.turn, target, target == remoteTarget)
 	if r.Previous == "" {
 		g.wishes.Add(now, skipped, r.Patience)
 	}
+	if target == remoteTarget {
+		g.answerRemotely(now, r)
+		return
+	}
+	r.Model = parseNumericName(target)
 	g.send(now, g.pool.arrivalEvent(r.request))
 }
 
@@ -269,7 +294,7 @@ func (g *selectorGateway) grantWish(now work.Time) {
 
 func (g *selectorGateway) score(swaps int) SelectorScore {
 	var selected, direct []*request
-	var preferred, followUps, changes float64
+	var preferred, followUps, changes, tokens, tokensOut float64
 	lastModel := map[int]int{}
 	for _, r := range g.selections {
 		if len(r.Order) == 1 {
@@ -277,20 +302,24 @@ func (g *selectorGateway) score(swaps int) SelectorScore {
 			continue
 		}
 		selected = append(selected, r.request)
-		if engineName(r.Model) == r.Order[0] {
+		model := r.Model
+		if tokens += float64(r.Prompt + r.Output); r.wentOut {
+			model, tokensOut = -1, tokensOut+float64(r.Prompt+r.Output)
+		} else if engineName(model) == r.Order[0] {
 			preferred++
 		}
 		if last, continues := lastModel[r.Chat]; continues {
 			followUps++
-			if last != r.Model {
+			if last != model {
 				changes++
 			}
 		}
-		lastModel[r.Chat] = r.Model
+		lastModel[r.Chat] = model
 	}
 	return SelectorScore{
 		Swaps: float64(swaps), Selected: scoreCallers(selected), Direct: scoreCallers(direct),
 		Preferred: preferred / math.Max(float64(len(selected)), 1), ModelChanges: changes / math.Max(followUps, 1),
+		TokensOut: tokensOut / math.Max(tokens, 1),
 	}
 }
 

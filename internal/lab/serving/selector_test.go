@@ -91,3 +91,21 @@ func TestSelectorWakesItsPreferredModelAgain(t *testing.T) {
 		t.Error("want 99 % good requests, and nobody worse off than with the first choice")
 	}
 }
+
+func TestRemoteCoversAnOffice(t *testing.T) {
+	t.Parallel()
+	hosttest.Long(t)
+	for _, s := range SelectorScenarios()[2:] {
+		var scores []SelectorScore
+		for _, rule := range []string{RuleGpupool, RuleWarm, RuleFirstChoice} {
+			score, err := s.Mean(rule, 1, 1)
+			unittest.Contains(t, rule, err, "")
+			t.Logf("%s, %s: %+v", s.Name, rule, score)
+			scores = append(scores, score)
+		}
+		if ours := scores[0]; ours.Selected.Failed > 0 || ours.Selected.Good < 0.95 || ours.Selected.Good < scores[1].Selected.Good {
+			t.Errorf("%s: want no failure, and 95 %% good requests, which is no fewer than with llama-swap's rule", s.Name)
+		}
+		unittest.Equal(t, "tokens out without a remote", scores[2].TokensOut, 0)
+	}
+}
