@@ -68,7 +68,7 @@ func relayAnswers(b *testing.B, routes []route, streams int) {
 			check(b, err)
 			readers.Go(func() {
 				defer resp.Body.Close()
-				if text, err := io.ReadAll(resp.Body); strings.Count(string(text), "delta") != tokens {
+				if text, err := io.ReadAll(resp.Body); strings.Count(string(text), `"content":`) != tokens {
 					b.Errorf("a stream ended early: %v", err)
 				}
 			})
