@@ -27,6 +27,9 @@ func (s section) convertPeers(root *input.Node) ([]*Model, error) {
 			offers[m.Spec.UpstreamName]++
 			if m.Spec.Tenants = s.TenantsOf(m.Spec.Name); len(m.Spec.Tenants) == 0 {
 				s.note("peers", `not imported: give --for with the tenants whose prompts may leave, such as "default"`)
+				if m.Err != nil {
+					s.note("peers", "%s", m.Err)
+				}
 				continue
 			}
 			if s.byName[m.Spec.Name] != nil {

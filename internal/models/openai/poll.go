@@ -70,7 +70,7 @@ func (x *exchange) poll(w http.ResponseWriter) {
 		return
 	}
 	w.Header().Set("Content-Type", "application/json")
-	fmt.Fprintln(w, `{"status":"ok","awake":false}`)
+	fmt.Fprintf(w, `{"status":"ok","awake":%t}`+"\n", x.model.IsRemote())
 }
 
 // EngineMetrics serves the metrics of all awake engines, labelled with their model and worker. Engines

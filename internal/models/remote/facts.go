@@ -25,11 +25,9 @@ type Facts struct {
 	readAt time.Time
 }
 
-// PassesSaltsOn reports whether the remote is of a kind that takes a salt. It does not ask whether another gpupool's model does,
-// since two that name each other would each wait for the other to say so.
-func (f Facts) PassesSaltsOn() bool {
-	return f.Isolation.SaltsGeneration || f.Listed.OwnedBy == "gpupool"
-}
+// PassesSaltsOn reports whether the remote takes a salt. It is taken to until it has answered, since two gpupools that name each
+// other would each wait for the other to say so.
+func (f Facts) PassesSaltsOn() bool { return f.Isolation.SaltsGeneration || f.readAt.IsZero() }
 
 const (
 	// factsLifetime is how soon it is noticed if another program takes the address, or stops keeping salts apart.

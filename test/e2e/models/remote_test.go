@@ -393,3 +393,16 @@ selectors: {auto: {strategy: warm, targets: [big, frontier]}}`, p.URL, providerK
 	s.MustRun("models", "import", file, "--for", "ann")
 	unittest.Contains(t, "once the peer is accepted", s.MustRun("models", "show", "auto"), "big, frontier")
 }
+
+// The provider at the end of a chain takes no salt, so no gpupool before it does.
+func TestChainOfRemotesClaimsNoSalt(t *testing.T) {
+	t.Parallel()
+	a, b := newRemoteTeam(t), newRemoteTeam(t)
+	a.MustRun(newProvider(t, "openai").flags("cloud", "--for", "ann")...)
+	unittest.Contains(t, "health", a.ann.send("GET /models/cloud/health", ""), `"awake":true`)
+	setModelSecret(t, b.Server, "PEER", a.ann.key)
+	setModelSecret(t, a.Server, "PEER", b.ann.key)
+	b.MustRun("models", "add", "relay", "--url", a.ann.url, "--upstream-name", "cloud", "--secret", "PEER", "--for", "ann")
+	unittest.Equal(t, "through both", b.ann.chat("relay").status, http.StatusOK)
+	unittest.Contains(t, "refusal", a.Run("models", "add", "relay", "--url", b.ann.url, "--secret", "PEER", "--for", "*").Output(), "takes no cache_salt")
+}
