@@ -93,8 +93,8 @@ func (s GPUStates) keepLatencyReserve(plain *Task) {
 	}
 }
 
-// plainTask is a job for one GPU that has only its pool's defaults, as if a tenant had just submitted it. Views describe
-// what it could have. The tenant may be empty.
+// plainTask is a job for one GPU as a tenant would submit it, before it gets its pool's default kind and time limit. Views
+// describe what it could have. The tenant may be empty.
 func (e *Engine) plainTask(p *state.Pool, tenant string) *Task {
 	s := &work.Spec{Tenant: tenant, Pool: p.Name, Priority: work.Normal, Class: work.Training, Request: work.Request{GPUs: 1}}
 	if tenant == "" && len(p.Elastic.Exempt) > 0 { // The pool's idle action does not apply to everyone.
@@ -107,21 +107,34 @@ func (e *Engine) plainTask(p *state.Pool, tenant string) *Task {
 func (e *Engine) claimsOfLenders() map[int]*KeptFor {
 	claims := map[int]*KeptFor{}
 	for _, p := range e.pools.All {
-		plain := e.plainTask(p, "")
-		for _, x := range e.placer.Exclusions(plain) {
-			for _, g := range x.GPUs {
-				switch {
-				case e.env.HostAt(e.env.GPUAt(g).Host).Pool != p.Name:
-				case x.By == filter.ByBooking:
-					claims[g] = e.claimOfNextBooking(plain, g)
-				case x.By == filter.ByParkedTask:
-					lender := e.placer.Claimant(g, plain)
-					claims[g] = &KeptFor{Task: lender, Until: e.placer.ClaimEnd(lender), Lendable: true}
-				}
-			}
+		if !p.HasKindLimits() {
+			e.addClaims(claims, p, nil)
+			continue
+		}
+		for _, kind := range e.env.Cluster.Kinds(p.Name) { // A job's time limit then depends on the GPU that it asks for.
+			e.addClaims(claims, p, []string{kind})
 		}
 	}
 	return claims
+}
+
+// addClaims is claimsOfLenders for some kinds of a pool's GPUs, or for all if none is named.
+func (e *Engine) addClaims(claims map[int]*KeptFor, p *state.Pool, kinds []string) {
+	plain := e.plainTask(p, "")
+	plain.Spec.Request.Models = kinds
+	plain.Spec.MaxRuntime = p.DefaultRun(plain.Spec)
+	for _, x := range e.placer.Exclusions(plain) {
+		for _, g := range x.GPUs {
+			switch device := e.env.GPUAt(g); {
+			case e.env.HostAt(device.Host).Pool != p.Name, kinds != nil && !slices.Contains(kinds, device.Model):
+			case x.By == filter.ByBooking:
+				claims[g] = e.claimOfNextBooking(plain, g)
+			case x.By == filter.ByParkedTask:
+				lender := e.placer.Claimant(g, plain)
+				claims[g] = &KeptFor{Task: lender, Until: e.placer.ClaimEnd(lender), Lendable: true}
+			}
+		}
+	}
 }
 
 func (e *Engine) claimOfNextBooking(t *Task, g int) (next *KeptFor) {
