@@ -13,6 +13,7 @@ import (
 //nolint:revive // Each has its comment where it is declared.
 type (
 	Expiry         = control.Expiry
+	Move           = control.Move
 	TenantFile     = control.TenantFile
 	Explanation    = explain.Explanation
 	NextGPU        = explain.NextGPU

@@ -75,6 +75,9 @@ func checkAgainstSnapshot(t *testing.T, e *Engine, then []byte, line int) {
 		if replayed := e.Task(t.ID); replayed != nil && t.Kind == "" { // Format 13 and older did not store it.
 			replayed.Kind = ""
 		}
+		if replayed := e.Task(t.ID); replayed != nil && t.EarlierAttempts == nil { // Format 14 and older did not store them.
+			replayed.EarlierAttempts = nil
+		}
 	}
 	if estimate, ok := old.taskStore.PurgedUntil[state.AnyTenant]; ok { // Format 9 and older did not store it.
 		if exact := e.PurgedUntil(""); estimate < exact {

@@ -78,6 +78,10 @@ func (n *neighbourhood) rarerOptions(s *work.Spec) {
 		s.Hold = true
 	case 8, 9:
 		s.Requeue = new(!s.NoPreempt)
+	case 10:
+		if !s.IsExternalLease() {
+			s.MinRuntime = max(s.MaxRuntime/4, time.Second)
+		}
 	}
 }
 

@@ -201,6 +201,12 @@ func (e *Engine) ReasonFor(t *Task, v Viewer) work.Reason {
 	return e.explainer.Options(t).After(reason, v.Role)
 }
 
+// AwaitsMaintenance reports whether an eligible task cannot start until a maintenance window has ended.
+func (e *Engine) AwaitsMaintenance(t *Task) bool {
+	defer t.TryShortestLimit()()
+	return !t.Spec.Request.NeedsNoGPU() && e.placer.AwaitsMaintenance(t)
+}
+
 // WhyBlocked is the limit that keeps an eligible task from starting, if any. It costs no placement search.
 func (e *Engine) WhyBlocked(t *Task) work.Reason { return e.placer.WhyBlocked(t) }
 

@@ -62,6 +62,16 @@ func taskSettings() map[string]taskSetting {
 			submit: func(s *work.Spec, _ work.Time) { s.Request.GPUs = 2 },
 			change: func(id work.TaskID, _ work.Time) Event { return ChangeSpec{Task: id, Request: &work.Request{GPUs: 2}} },
 		},
+		"MinRuntime": {
+			submit: func(s *work.Spec, _ work.Time) { s.MinRuntime = time.Hour },
+			change: func(id work.TaskID, _ work.Time) Event { return ChangeSpec{Task: id, MinRuntime: new(time.Hour)} },
+		},
+		"Move": {
+			submit: func(s *work.Spec, _ work.Time) { s.Request.Models = []string{h100} },
+			change: func(id work.TaskID, _ work.Time) Event {
+				return ChangeSpec{Task: id, Move: &Move{Kinds: []string{h100}}}
+			},
+		},
 		"Hold": {
 			submit: func(s *work.Spec, _ work.Time) { s.Hold = true },
 			change: func(id work.TaskID, _ work.Time) Event { return Hold{Task: id, On: true} },

@@ -33,6 +33,11 @@ func (s *Spec) validateBatch() error {
 		return Invalidf("the start time is before 1970: give a time in the future")
 	case s.Deadline != 0 && s.Deadline <= s.Begin:
 		return Invalidf("the deadline %s is not after the start time %s: move one of them", s.Deadline.Text(), s.Begin.Text())
+	case s.MinRuntime < 0 || s.MinRuntime > maxDuration || s.MinRuntime > 0 && s.IsExternalLease():
+		return Invalidf("the minimum time limit is out of range: expected at most ten years, and none for a lease")
+	case s.MaxRuntime > 0 && s.MinRuntime > s.MaxRuntime:
+		return Invalidf("the minimum time limit of %s is above the time limit of %s: lower the one, or raise the other",
+			FormatDuration(s.MinRuntime), FormatDuration(s.MaxRuntime))
 	case s.TimeoutRequeues < 0 || s.TimeoutRequeues > MaxTimeoutRequeues:
 		return Invalidf("%d requeues at the time limit are out of range: expected 0 to %d",
 			s.TimeoutRequeues, MaxTimeoutRequeues)

@@ -179,6 +179,9 @@ type Spec struct {
 	Webhook         string   `json:"webhook,omitempty"`           // a URL that the server calls when this task ends
 	Scripts         []Script `json:"scripts,omitempty"`           // checked at the start, with a warning if one has changed since submission
 
+	// MinRuntime lets an attempt start with a lower time limit, of at least this, if it could not start otherwise. 0 forbids that.
+	MinRuntime time.Duration `json:"min_runtime,omitempty"`
+
 	// SubPriority refines Priority, higher first. On Kubernetes it is the value of the pod's PriorityClass.
 	SubPriority int32      `json:"rank,omitempty"`
 	Preempts    Preemption `json:"preempts,omitempty"`

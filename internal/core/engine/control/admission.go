@@ -179,6 +179,9 @@ func (ad *Admission) handleDuplicate(t *state.Task, s *work.Spec) error {
 		original.RuntimeLimitExempt = s.RuntimeLimitExempt
 		original.Pool = s.Pool
 		original.Begin = s.Begin
+		original.MinRuntime = s.MinRuntime
+		original.Request.Models = s.Request.Models
+		original.Labels = s.Labels
 	}
 
 	a, errA := json.Marshal(original) // compared as JSON, so that nil and empty lists are equal
@@ -253,7 +256,11 @@ func (ad *Admission) checkQueueCapacity(p *state.Pool, s *work.Spec, n int) erro
 	if s.Array != nil && s.Array.Limit > 0 {
 		n = min(n, s.Array.Limit)
 	}
+	return ad.checkPoolCapacity(p, s, n)
+}
 
+// checkPoolCapacity is the pool's part of checkQueueCapacity.
+func (ad *Admission) checkPoolCapacity(p *state.Pool, s *work.Spec, n int) error {
 	others, _ := p.Shares.CountOtherTenants(s.Tenant)
 	tenants := others + 1 // this tenant, and the others that have queued tasks
 	tenantThrottled, allThrottled := ad.pools.ThrottledTasks(p, s.Tenant)

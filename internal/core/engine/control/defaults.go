@@ -32,8 +32,17 @@ func (ad *Admission) AddDefaults(s *work.Spec, statesTimeLimit bool) {
 			s.Request.Models = kinds
 		}
 	}
-	if s.MaxRuntime == 0 && !statesTimeLimit {
-		s.MaxRuntime = p.DefaultRun(s)
+	completeTimeLimit(p, s, statesTimeLimit)
+}
+
+// completeTimeLimit gives a spec its pool's default limit. One with a minimum gets at least that, and accepts the pool's
+// maximum in place of a longer limit.
+func completeTimeLimit(p *state.Pool, s *work.Spec, statesTimeLimit bool) {
+	if byDefault := p.DefaultRun(s); s.MaxRuntime == 0 && !statesTimeLimit && byDefault > 0 {
+		s.MaxRuntime = max(byDefault, s.MinRuntime)
+	}
+	if most := p.TimeLimit(s).MaxRun; 0 < s.MinRuntime && s.MinRuntime <= most {
+		s.MaxRuntime = min(s.MaxRuntime, most)
 	}
 }
 
@@ -57,7 +66,5 @@ func CopyDefaults(s *work.Spec, first *state.Task, statesTimeLimit bool) {
 	if first.Pool.HasKindRules() && len(got) > 0 && !slices.ContainsFunc(got, isUnnamed) {
 		s.Request.Models = got
 	}
-	if s.MaxRuntime == 0 && !statesTimeLimit {
-		s.MaxRuntime = first.Pool.DefaultRun(s)
-	}
+	completeTimeLimit(first.Pool, s, statesTimeLimit)
 }

@@ -28,7 +28,7 @@ type (
 	DeclareFinished struct{ Task work.TaskID }
 	// Requeue requeues a running task at a user's request.
 	Requeue lease.TaskRequest
-	// ChangeSpec changes a task's priority or limits; nil keeps a value. Once it has started, only MaxRuntime can
+	// ChangeSpec changes a task's priority, limits or place; nil keeps a value. Once it has started, only MaxRuntime can
 	// change.
 	ChangeSpec struct {
 		Task       work.TaskID
@@ -41,6 +41,9 @@ type (
 		Request    *work.Request  // must keep the number of members; only sites change it, for adopted pods
 
 		SubPriority *int32 // likewise
+
+		MinRuntime *time.Duration // 0 = no minimum
+		Move       *Move
 
 		Token *string // replaces Spec.ByToken; the other changes are then ignored
 	}

@@ -27,6 +27,7 @@ type Rerun struct {
 // OwnSettings are those in which the tasks of an array can differ, because they were changed after its submission.
 type OwnSettings struct {
 	MaxRuntime time.Duration
+	MinRuntime time.Duration
 	Priority   work.Priority
 }
 
@@ -35,14 +36,14 @@ func ownSettings(s *work.Spec) OwnSettings {
 	if s.RuntimeLimitExempt {
 		return OwnSettings{Priority: s.Priority}
 	}
-	return OwnSettings{s.MaxRuntime, s.Priority}
+	return OwnSettings{s.MaxRuntime, s.MinRuntime, s.Priority}
 }
 
 // applyTo returns s if it has these settings, and otherwise a copy that does.
 func (o OwnSettings) applyTo(s *work.Spec) *work.Spec {
 	if o != ownSettings(s) {
 		s = new(*s)
-		s.MaxRuntime, s.Priority = o.MaxRuntime, o.Priority
+		s.MaxRuntime, s.MinRuntime, s.Priority = o.MaxRuntime, o.MinRuntime, o.Priority
 	}
 	return s
 }
@@ -69,6 +70,7 @@ func (ad *Admission) Rerun(ev Rerun) error {
 		for i, own := range ev.Own {
 			if s := own.applyTo(&ev.Spec); p.ValidateTimeLimit(s) != nil {
 				ev.Own[i].MaxRuntime = p.TimeLimit(s).MaxRun
+				ev.Own[i].MinRuntime = min(own.MinRuntime, ev.Own[i].MaxRuntime)
 			}
 		}
 	}
@@ -103,6 +105,11 @@ func (ad *Admission) PlanRerun(t *state.Task, wholeArray bool) (Rerun, error) {
 	ev := Rerun{Spec: *tasks[0].Spec}
 	s := &ev.Spec
 	if s.Array != nil {
+		// A task that was moved while it was queued belongs in another array.
+		all := len(tasks)
+		tasks = slices.DeleteFunc(tasks, func(x *state.Task) bool {
+			return x.Spec.Pool != s.Pool || !slices.Equal(x.Spec.Request.Models, s.Request.Models)
+		})
 		list, n := indexList(tasks)
 		a, err := work.ParseArray(list)
 		if err != nil {
@@ -110,7 +117,7 @@ func (ad *Admission) PlanRerun(t *state.Task, wholeArray bool) (Rerun, error) {
 		}
 		a.Limit = s.Array.Limit
 		s.Array = &a
-		ev.Omitted = len(tasks) - n
+		ev.Omitted = all - n
 		tasks = tasks[:n]
 	}
 	for _, x := range tasks {
@@ -130,7 +137,7 @@ func (ad *Admission) PlanRerun(t *state.Task, wholeArray bool) (Rerun, error) {
 	}
 	s.RuntimeLimitExempt = false
 	for _, own := range ev.Own { // Only if the shortest exceeds the pool's limit is the rerun refused.
-		s.MaxRuntime = min(s.MaxRuntime, own.MaxRuntime)
+		s.MaxRuntime, s.MinRuntime = min(s.MaxRuntime, own.MaxRuntime), min(s.MinRuntime, own.MinRuntime)
 	}
 
 	if failed := ad.remapAllDependencies(tasks, s); failed != nil {

@@ -132,7 +132,7 @@ func (sc *Scheduler) tryArrivals(p *state.Pool) {
 	case sc.mayClaimGPUs(p, t):
 		sc.pools.RequestPass(p)
 	case sc.Preemption.PreemptFor(t): // Preemption that depends on no quota needs no pass.
-	case sc.mayBackfillOrReserve(p, t):
+	case sc.mayBackfillOrReserve(p, t) || t.MayLowerLimit():
 		sc.pools.RequestPass(p)
 	}
 }
@@ -249,7 +249,8 @@ func (sc *Scheduler) attempt(t *state.Task) outcome {
 		result == overQuota && sc.Preemption.PreemptForQuotaLimit(t):
 		result = preempting
 	case (result == noCapacity || result == unschedulable) && sc.placeBesideOthers(t),
-		result == noCapacity && sc.placeBesideOwner(t):
+		result == noCapacity && sc.placeBesideOwner(t),
+		result == noCapacity && sc.placeWithLowerLimit(t, nil, filter.Window{}):
 		result = placed
 	case result == noCapacity:
 		sc.reserver.reserve(t)
@@ -341,7 +342,8 @@ func (sc *Scheduler) backfillOn(r *state.Reservation) {
 		// Placing a task removes it from the sub-queue, so i advances only past those that stay.
 		for i := 0; i < min(subQueue.Len(), state.MaxBackfillDepth); {
 			t := sc.Tasks[subQueue.Items()[i].ID]
-			if !sc.backfill.MayBackfill(t, w) {
+			mayPass := sc.backfill.MayBackfill(t, w)
+			if !mayPass && !sc.mayBackfillWithLowerLimit(t, w) {
 				i++
 				continue
 			}
@@ -350,7 +352,13 @@ func (sc *Scheduler) backfillOn(r *state.Reservation) {
 			if own != nil && sc.AcceptsSeveralModels(t) { // It may need the CPUs and memory that are set aside for it.
 				sc.SuspendReservation(own)
 			}
-			result := sc.tryPlace(t, r, terms)
+			result := backingOff
+			if mayPass {
+				result = sc.tryPlace(t, r, terms)
+			}
+			if result != placed && sc.placeWithLowerLimit(t, r, w) {
+				result = placed
+			}
 			if own != nil && result != placed && !own.InForce {
 				sc.EnforceReservation(own)
 			}
@@ -386,7 +394,7 @@ func (sc *Scheduler) tryPlace(t *state.Task, backfilling *state.Reservation, ter
 	case parts != nil && sc.pools.AboveFloor(t) && sc.placer.GathersGPUs(t.Pool):
 		return backingOff
 	case parts != nil:
-		f := state.Placed{Parts: parts, Loan: sc.placer.LoanFor(t, parts), KeepsLentGPUs: sc.placer.KeepsLentGPUs(t, parts)}
+		f := state.Placed{Parts: parts, Loan: sc.placer.LoanFor(t, parts), KeepsLentGPUs: sc.placer.KeepsLentGPUs(t, parts), LoweredLimit: t.LoweredLimit}
 		if backfilling != nil && backfilling.ConflictsWith(parts) {
 			f.Backfill = terms
 		}

@@ -113,6 +113,7 @@ func (*TaskStore) shift(t *Task, by time.Duration) {
 		&t.AnnouncedDeadlines.RunDeadline, &t.AnnouncedDeadlines.IdleDeadline, &t.Backfill.Until,
 		&t.QueuedAt, &t.FirstSince, &t.LegacyDue, &t.Utilisation.Since, &t.SortKey, &t.Item.SortKey,
 		&t.NextPreemptAt, &t.FailedSearch.Until, &t.TTL.QueuedAt, &t.TTL.Due, &t.ExpectedEnd, &t.PredictedAt)
+	t.shiftAttempts(by)
 	if t.PlannedRestart != nil {
 		t.PlannedRestart = new(*t.PlannedRestart)
 		work.Shift(by, &t.PlannedRestart.At)

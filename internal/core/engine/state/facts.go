@@ -129,6 +129,8 @@ type (
 		Backfill      Backfill `json:"backfill,omitzero"`
 		Loan          Loan     `json:"loan,omitempty"`
 		KeepsLentGPUs bool     `json:"keeps,omitempty"` // see Lease
+
+		LoweredLimit time.Duration `json:"lowered_limit,omitempty"` // see Task
 	}
 	// SlicesCreated states that the GPU slices of a part were created.
 	SlicesCreated struct {
@@ -243,11 +245,15 @@ type (
 		RuntimeLimitExempt bool          `json:"granted,omitempty"`          // an operator lifted the pool's time limit
 		PriorityGranted    bool          `json:"priority_granted,omitempty"` // an operator gave the task high priority
 		Amended            bool          `json:"kept,omitempty"`             // sets Task.Amended; absent in older journals
-		Pool               string        `json:"pool,omitempty"`             // its new pool, if its own was removed
+		Pool               string        `json:"pool,omitempty"`             // its new pool; empty = as it was
 		Request            *work.Request `json:"request,omitempty"`          // nil = as it was
 		Begin              *work.Time    `json:"begin,omitempty"`            // nil = as it was
 		SubPriority        *int32        `json:"rank,omitempty"`             // nil = as it was
 		Token              *string       `json:"token,omitempty"`            // its new Spec.ByToken; nil = as it was
+
+		MinRuntime    *time.Duration     `json:"min_runtime,omitempty"`    // nil = as it was
+		ReplacesLimit bool               `json:"replaces_limit,omitempty"` // MaxRuntime takes the place of its LoweredLimit
+		Labels        *map[string]string `json:"labels,omitempty"`         // all of them; nil = as they were
 
 		Prediction *forecast.Forecast `json:"said,omitempty"` // its run time under a new time limit; nil = as it was
 	}

@@ -112,6 +112,7 @@ func (ls *LeaseStore) applyPlaced(f Placed) {
 		t.OriginalSlices = nil
 		t.Backfill = f.Backfill
 		t.Loan = f.Loan
+		t.LoweredLimit = f.LoweredLimit
 	} else {
 		// A parked task wakes. If it gets other GPUs, OriginalSlices remembers the old ones in case it cannot resume.
 		if t.OriginalSlices == nil { // set already if an earlier wake failed
@@ -367,6 +368,7 @@ func (ls *LeaseStore) detach(t *Task) {
 		t.WakeRequested = false
 		t.PinnedToOriginalGPUs = false
 		t.Backfill = Backfill{}
+		t.LoweredLimit = 0
 	}
 	l := t.CurrentLease
 	if l == nil {

@@ -77,6 +77,9 @@ func (t *Task) GPUTime(d time.Duration) int64 {
 
 // RunTimeLimit is the task's time limit over all attempts, or 0. Only an operator can lift the pool's limit.
 func (t *Task) RunTimeLimit() time.Duration {
+	if t.LoweredLimit > 0 {
+		return t.LoweredLimit
+	}
 	requested, poolLimit := t.Spec.MaxRuntime, t.PoolLimit().MaxRun
 	if !t.Spec.RuntimeLimitExempt && (requested == 0 || poolLimit > 0 && poolLimit < requested) {
 		return poolLimit
@@ -108,7 +111,9 @@ func (t *Task) LosesPosition() bool {
 }
 
 // HasPoolLimit reports whether the time limit is the pool's. Only then is the task warned first.
-func (t *Task) HasPoolLimit() bool { return t.RunTimeLimit() != t.Spec.MaxRuntime }
+func (t *Task) HasPoolLimit() bool {
+	return t.LoweredLimit == 0 && t.RunTimeLimit() != t.Spec.MaxRuntime
+}
 
 // RunDeadline is when a task reaches its time limit, or 0. A parked task has a deadline too, because it still holds
 // CPUs and memory: it must be woken within its remaining time.
@@ -136,6 +141,9 @@ func (t *Task) deadlineFrom(since work.Time) work.Time {
 // DescribeLimit gives the task's time limit, and who has set it.
 func (t *Task) DescribeLimit() string {
 	limit := work.FormatDuration(t.RunTimeLimit())
+	if t.LoweredLimit > 0 {
+		return limit + " (lowered so that it could start, as --time-min allows)"
+	}
 	if t.HasPoolLimit() {
 		if kind := t.PoolLimit().Kind; kind != "" {
 			return limit + " (set by pool " + t.Pool.Name + " for the kind " + kind + ")"

@@ -63,6 +63,8 @@ type Task struct {
 
 	RestartReason work.Reason `json:"restart_reason,omitzero"` // why it was last requeued after it had run
 
+	EarlierAttempts []Attempt `json:"attempts,omitempty"` // oldest first; see recordAttempt
+
 	RetryCount int          `json:"retried,omitempty"` // retries after its own failures
 	Faults     int          `json:"faults,omitempty"`  // GPU faults reported on its slices
 	Fault      *FaultRecord `json:"fault,omitempty"`   // the last of them
@@ -104,6 +106,8 @@ type leaseState struct {
 	SoleGPUPlusOne int         `json:"only,omitempty"` // 1 + the number of the GPU of its last lease; 0 if that had none or several
 
 	Kind string `json:"kind,omitempty"` // the GPU model of its last lease that had GPUs; empty if that ended before data format 14
+
+	LoweredLimit time.Duration `json:"lowered_limit,omitempty"` // the time limit of this attempt, if it is not the task's; see lowered_limit.go
 
 	WakeRequested        bool         `json:"awake,omitempty"` // it is parked and has been woken
 	OriginalSlices       []work.Slice `json:"home,omitempty"`  // its old slices, while it wakes on other GPUs

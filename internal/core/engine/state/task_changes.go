@@ -23,6 +23,9 @@ func (ts *TaskStore) applyChanged(f SpecChanged) {
 	t.Spec = f.ApplyTo(t.Spec)
 	t.Prediction = *cmp.Or(f.Prediction, &t.Prediction)
 	t.ExpectedEnd = 0 // Drop the cached prediction.
+	if f.ReplacesLimit {
+		t.LoweredLimit = 0
+	}
 	t.Amended = f.Amended
 	t.PriorityGranted = f.PriorityGranted
 	if f.Pool != "" {
@@ -52,6 +55,11 @@ func (f SpecChanged) ApplyTo(s *work.Spec) *work.Spec {
 	out.Request = *cmp.Or(f.Request, &s.Request)
 	out.SubPriority = *cmp.Or(f.SubPriority, &s.SubPriority)
 	out.Begin = *cmp.Or(f.Begin, &s.Begin)
+	out.Labels = *cmp.Or(f.Labels, &s.Labels)
+	out.MinRuntime = *cmp.Or(f.MinRuntime, &s.MinRuntime)
+	if f.MinRuntime == nil && out.MaxRuntime > 0 { // A lower limit takes the minimum along.
+		out.MinRuntime = min(out.MinRuntime, out.MaxRuntime)
+	}
 	out.ByToken = *cmp.Or(f.Token, &s.ByToken)
 	return &out
 }

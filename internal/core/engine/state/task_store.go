@@ -252,6 +252,7 @@ func (ts *TaskStore) requeue(t *Task, oldState work.State, code work.Code) {
 	}
 	if oldState != work.Starting {
 		t.RestartReason = t.Reason
+		ts.recordAttempt(t)
 	}
 	if code == work.Retried {
 		t.RetryCount++

@@ -61,7 +61,8 @@ func shortestOf(a, b work.TimeLimit) work.TimeLimit {
 // ValidateTimeLimit refuses a time limit above the pool's.
 func (p *Pool) ValidateTimeLimit(s *work.Spec) error {
 	limit := p.TimeLimit(s)
-	if s.RuntimeLimitExempt || limit.MaxRun == 0 || s.MaxRuntime <= limit.MaxRun {
+	requested := max(s.MaxRuntime, s.MinRuntime)
+	if s.RuntimeLimitExempt || limit.MaxRun == 0 || requested <= limit.MaxRun {
 		return nil
 	}
 	where, advice := "in pool "+p.Name, "request less"
@@ -70,7 +71,7 @@ func (p *Pool) ValidateTimeLimit(s *work.Spec) error {
 		advice += ", name only a kind that allows more (gpupool pools lists the limits)"
 	}
 	return work.OverLimitf("the time limit for this task is %s %s, and it requests %s: %s, or ask an admin to raise the limit",
-		work.FormatDuration(limit.MaxRun), where, work.FormatDuration(s.MaxRuntime), advice)
+		work.FormatDuration(limit.MaxRun), where, work.FormatDuration(requested), advice)
 }
 
 // DefaultRun is the time limit of a task whose user states none, or 0 if that is simply the pool's limit.
