@@ -74,6 +74,8 @@ type TaskSpec struct {
 	Webhook         string   `json:"webhook,omitempty" format:"webhook" maxLength:"2048" doc:"URL that gets a POST with the outcome when the task ends in any state. Internal addresses must be allowed by an admin" example:"https://hooks.example.org/gpupool"`
 	Scripts         []Script `json:"scripts,omitempty" maxItems:"8" doc:"Files that the command runs; a warning is added to the task's output if one differs when it starts"`
 
+	MinRuntime string `json:"min_runtime,omitempty" format:"time-limit" maxLength:"32" doc:"If the task could start only with a lower time limit, to end before a booking or a reservation, that attempt gets the longest one of at least this" example:"1h"`
+
 	Spread bool `json:"spread,omitempty" doc:"Put each member of a gang on a host of its own if enough hosts have room. By default a gang takes as few hosts as possible"`
 
 	Shell *Shell `json:"shell,omitempty" doc:"The submitting shell on the server's machine. It is visible only to the task's program, and is deleted when the task ends"`
@@ -86,6 +88,9 @@ type TaskChange struct {
 	MaxRuntime string `json:"max_runtime,omitempty" format:"time-limit-change" maxLength:"32" doc:"Time limit over all attempts; none for no limit; +2h adds to the present one" example:"4h"`
 	TTL        string `json:"ttl,omitempty" format:"span-or-none" maxLength:"32" doc:"Queue TTL; none for no limit" example:"1h"`
 	Begin      string `json:"begin,omitempty" format:"time" maxLength:"64" doc:"Earliest start (RFC 3339); a time in the past means at once" example:"2026-12-03T22:00:00Z"`
+	MinRuntime string `json:"min_runtime,omitempty" format:"time-limit" maxLength:"32" doc:"As in a submission; none to remove it" example:"1h"`
+	Kind       string `json:"kind,omitempty" maxLength:"256" doc:"Models of GPU that it accepts, as after the colon in a submission's gpus" example:"A100|4090"`
+	Partition  string `json:"partition,omitempty" maxLength:"256" doc:"A pool or a name in slurm.partitions, or several of one pool with commas. Without kind, it also decides the kind" example:"big"`
 }
 
 // LeaseSpec requests GPUs for a program that gpupool does not start. The client must renew the lease,
@@ -215,7 +220,13 @@ type Task struct {
 
 	Kind      string   `json:"kind,omitempty" doc:"GPU model that it has, or last had" example:"A100-80GB"`
 	Kinds     []string `json:"kinds,omitempty" doc:"GPU models of its pool that it accepts; absent for any"`
-	Partition string   `json:"partition,omitempty" doc:"The first of slurm.partitions that covers its kinds; absent if its partition is its pool"`
+	Partition string   `json:"partition,omitempty" doc:"Its Slurm partition; while it is queued, all that it waits in, with commas. Absent if that is its pool"`
+
+	PartitionAliases  []string `json:"partition_aliases,omitempty" doc:"The names by which its submission asked for that partition"`
+	AwaitsMaintenance bool     `json:"awaits_maintenance,omitempty" doc:"It cannot start until a booking of all GPUs has ended"`
+	MinRuntime        string   `json:"min_runtime,omitempty" doc:"The lowest time limit that it accepts in order to start sooner"`
+
+	EarlierAttempts []EarlierAttempt `json:"earlier_attempts,omitempty" doc:"Its runs that ended with a requeue, oldest first, up to the last 2,000; absent from short tasks"`
 
 	AboveFloor bool   `json:"above_floor,omitempty" doc:"It is a model worker that gets only GPUs which no other task wants"`
 	Notice     string `json:"notice,omitempty" doc:"What happens to a task that cannot fit beside the GPUs that are kept for models, or of which fewer fit on a GPU than its fraction suggests; also the variables that a task for another tenant did not inherit"`

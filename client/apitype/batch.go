@@ -20,6 +20,18 @@ type Webhook struct {
 	Error string `json:"error,omitempty" doc:"Why it failed"`
 }
 
+// EarlierAttempt is a run of a task that ended with a requeue.
+type EarlierAttempt struct {
+	Started    time.Time `json:"started" doc:"Its start, or its last wake"`
+	Ended      time.Time `json:"ended"`
+	Code       string    `json:"code" doc:"Reason code of the requeue" example:"preempted"`
+	Exit       *Exit     `json:"exit,omitempty"`
+	Pool       string    `json:"pool"`
+	Kind       string    `json:"kind,omitempty" doc:"GPU model that it had"`
+	Partition  string    `json:"partition,omitempty" doc:"As for the task"`
+	MaxRuntime string    `json:"max_runtime,omitempty"`
+}
+
 // TaskEnded is the JSON body that is posted to a task's webhook.
 type TaskEnded struct {
 	Text       string    `json:"text"` // one sentence, which chat services display
@@ -54,6 +66,9 @@ func (s TaskSpec) addBatch(out *work.Spec) (err error) {
 	for _, x := range s.Scripts {
 		out.Scripts = append(out.Scripts, work.Script(x))
 	}
+	if out.MinRuntime, err = parseMinRuntime(s.MinRuntime); err != nil {
+		return err
+	}
 	if s.Begin != "" {
 		out.Begin, err = parseTime("begin", s.Begin)
 	}
@@ -73,4 +88,21 @@ func (c TaskChange) BeginTime() (time.Time, error) {
 	}
 	at, err := parseTime("begin", c.Begin)
 	return time.Unix(0, int64(at)), err
+}
+
+// MinTimeLimit parses MinRuntime. It returns nil if that does not change, and 0 for no minimum.
+func (c TaskChange) MinTimeLimit() (*time.Duration, error) {
+	if c.MinRuntime == "" {
+		return nil, nil //nolint:nilnil // nil keeps the value, as in Work
+	}
+	limit, err := parseMinRuntime(c.MinRuntime)
+	return &limit, err
+}
+
+func parseMinRuntime(text string) (time.Duration, error) {
+	limit, err := work.ParseTimeLimit(text)
+	if err != nil {
+		return 0, work.Invalidf("invalid min_runtime %q: expected %s", text, work.TimeLimitForms)
+	}
+	return limit, nil
 }

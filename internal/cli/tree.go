@@ -103,7 +103,7 @@ func addSynonyms(root *cobra.Command) {
 		{"task saved", "checkpoint", ""},
 		{"task park", "suspend", ""},
 		{"task wake", "resume", ""},
-		{"task set", "", "time=max-runtime"},
+		{"task set", "", "time=max-runtime pool=partition"},
 	} {
 		if c := cmdenv.Child(root, x.path); c != nil { // nil if buildTree skipped the command's group
 			c.Aliases = append(c.Aliases, strings.Fields(x.names)...)

@@ -3,6 +3,7 @@
 package task
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -188,27 +189,45 @@ func (a *app) setTaskCmd() *cobra.Command {
 	}
 	c := &cobra.Command{
 		Use:   "set TASK...",
-		Short: "Change a task's time limit, priority, queue TTL or start time",
+		Short: "Change a task's time limit, priority, queue TTL, start time, kind of GPU or partition",
 		Args:  cobra.MinimumNArgs(1),
 	}
 	c.RunE = func(c *cobra.Command, args []string) (err error) {
 		if update.Begin, err = beginTime(update.Begin, time.Now()); err != nil {
 			return err
 		}
+		if update.Kind != "" || update.Partition != "" {
+			return a.changeTasks(c, args, change, describeMove)
+		}
 		return a.changeTasks(c, args, change, describeChange)
 	}
 	c.Long = "A running task's time limit can always be lowered, and raised unless its GPUs are reserved for that\ntime. " +
-		"Priority, TTL and start time can be changed while a task is queued. High priority\n" +
-		"that an operator sets goes before fair share."
-	c.Example = "  gpupool task set 12 --priority high\n  gpupool task set 12 13 --max-runtime 8h --ttl none\n  gpupool task set 12 --max-runtime +2h"
+		"The rest can be changed while a task is queued. High priority\n" +
+		"that an operator sets goes before fair share. A task that gets another kind or partition keeps its\n" +
+		"age in the queue and its time limit, which must be within the limit there."
+	c.Example = "  gpupool task set 12 --priority high\n  gpupool task set 12 13 --max-runtime 8h --ttl none\n  gpupool task set 12 --max-runtime +2h\n" +
+		"  gpupool task set 12 --kind A100"
 	c.Flags().StringVarP(&update.Priority, "priority", "p", "", "high, normal or low")
 	c.Flags().StringVar(&update.MaxRuntime, "max-runtime", "", "total time limit, such as 4h; +2h to add to it; or none")
 	wrapTimeLimitFlag(c, true /* changes */)
 	c.Flags().StringVar(&update.TTL, "ttl", "", "queue TTL, such as 2h, or none")
 	c.Flags().Lookup("ttl").Annotations = map[string][]string{cmdenv.RefusesPlus: {"true"}}
 	c.Flags().StringVar(&update.Begin, "begin", "", "earliest start, such as 22:00 or 2h from now, or now")
-	c.MarkFlagsOneRequired("priority", "max-runtime", "ttl", "begin")
+	c.Flags().StringVar(&update.Kind, "kind", "", "kind of GPU, such as A100, or 'A100|4090' for either")
+	c.Flags().StringVar(&update.Partition, "partition", "", "a pool, or a name in slurm.partitions")
+	c.MarkFlagsOneRequired("priority", "max-runtime", "ttl", "begin", "kind", "partition")
 	return withSelectors(c)
+}
+
+func describeMove(ref string, t apitype.Task) string {
+	text := fmt.Sprintf("task %s is %s in partition %s", ref, t.State, cmp.Or(t.Partition, t.Pool))
+	if len(t.Kinds) > 0 {
+		text += ", for GPUs of the kind " + strings.Join(t.Kinds, " or ")
+	}
+	if t.MaxRuntime != "" {
+		text += ", with a time limit of " + t.MaxRuntime
+	}
+	return text
 }
 
 func describeChange(ref string, t apitype.Task) string {

@@ -18,7 +18,7 @@ func (s *taskAPI) actionRoutes(g group) {
 	register(g, op{
 		id:      "change-task",
 		route:   "POST /v1/tasks/{id}/change",
-		summary: "Change a queued task's priority, TTL, start time or time limit, or a running task's time limit",
+		summary: "Change a queued task's priority, TTL, start time, time limit, kind of GPU or partition, or a running task's time limit",
 	}, s.changeTask)
 	register(g, op{
 		id:      "rerun-task",
@@ -69,6 +69,14 @@ func (s *taskAPI) changeTask(ctx context.Context, in *struct {
 	if !at.IsZero() {
 		begin = new(work.TimeOf(at))
 	}
+	minRuntime, err := in.Body.MinTimeLimit()
+	if err != nil {
+		return nil, err
+	}
+	move, err := s.planMove(ctx, in.ID, in.Body)
+	if err != nil {
+		return nil, err
+	}
 	id, by := in.ID, callerFrom(ctx)
 	change := engine.ChangeSpec{
 		Task:       id,
@@ -77,6 +85,8 @@ func (s *taskAPI) changeTask(ctx context.Context, in *struct {
 		MaxRuntime: maxRuntime,
 		TTL:        ttl,
 		Begin:      begin,
+		MinRuntime: minRuntime,
+		Move:       move,
 		Operator:   by.seesAllTenants(),
 	}
 	if in.Body.Extends() {

@@ -90,6 +90,6 @@ func (h PreferHeader) shorten(t *apitype.Task) {
 	if strings.Contains(h.Prefer, apitype.PreferShortTasks) {
 		t.Command, t.OnEnd = events.ShortCommand(t.Command), events.ShortCommand(t.OnEnd)
 		t.Labels = events.ShortLabels(t.Labels)
-		t.Volumes = nil
+		t.Volumes, t.EarlierAttempts = nil, nil
 	}
 }

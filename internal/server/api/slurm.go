@@ -18,10 +18,10 @@ func (s *poolAPI) slurmSite(context.Context, *struct{}) (*response[apitype.Slurm
 
 // partitionNamer returns a function that adds a task's Slurm partition, if that is not simply its pool.
 func (s *server) partitionNamer() func(*apitype.Task) {
-	partitions := sync.OnceValue(func() gputype.Partitions { return gputype.PartitionsOf(s.site()) })
+	partitions := sync.OnceValue(func() gputype.Namer { return gputype.NewNamer(s.site()) })
 	return func(t *apitype.Task) {
-		if len(t.Kinds) > 0 && len(s.Slurm.Partitions) > 0 {
-			t.Partition = partitions().Covering(t.Pool, t.Kinds)
+		if len(s.Slurm.Partitions) > 0 || t.Labels[gputype.PartitionLabel] != "" {
+			partitions().Name(t)
 		}
 	}
 }

@@ -79,11 +79,11 @@ func (s *taskAPI) listTasks(ctx context.Context, in *struct {
 }) (*response[apitype.Page[apitype.Task]], error) {
 	in.IsMine = s.submittedBy(callerFrom(ctx), in.Tenant)
 	in.Everyone = in.Everyone && s.queueScope(ctx).WholeQueue // Everyone adds other tenants' tasks, redacted.
+	in.NamePartition = s.partitionNamer()
 	tasks := s.Loop.Tasks(s.queueScope(ctx), in.TaskFilter, in.first(), in.Limit)
-	nameWorker, namePartition := s.workerNamer(), s.partitionNamer()
+	nameWorker := s.workerNamer()
 	for i := range tasks {
 		nameWorker(&tasks[i])
-		namePartition(&tasks[i])
 		in.shorten(&tasks[i])
 	}
 	page := pageOf(tasks, in.Limit, func(t apitype.Task) string { return strconv.FormatUint(t.ID, 10) })

@@ -46,6 +46,9 @@ func describeMove(f engine.Fact) string {
 		}
 		return text + "; it is sized automatically"
 	case engine.SpecChanged:
+		if f.Pool != "" && f.By != "" {
+			return "moves to pool " + f.Pool + ", set by " + f.By
+		}
 		if f.Request != nil {
 			return "requests " + f.Request.String() + " now, set by " + f.By
 		}

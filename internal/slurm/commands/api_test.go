@@ -64,6 +64,10 @@ func testTasks() []apitype.Task {
 			t.Ended = new(noon.Add(-time.Minute))
 		}
 	}
+	attempt := func(from, to time.Duration, code string) apitype.EarlierAttempt {
+		return apitype.EarlierAttempt{Started: noon.Add(-from), Ended: noon.Add(-to), Code: code, Pool: "main", Exit: &apitype.Exit{Signal: "SIGTERM"}}
+	}
+	tasks[0].EarlierAttempts = []apitype.EarlierAttempt{attempt(time.Hour, 50*time.Minute, "requeued"), attempt(30*time.Minute, 5*time.Minute, "preempted")}
 	return tasks
 }
 
@@ -109,6 +113,11 @@ func (a *cannedAPI) respond(r *http.Request) (any, error) {
 			apitype.GPU{Host: "n1", Model: "H100", Health: "ok", Holders: []apitype.Holding{{}}},
 			apitype.GPU{Host: "n1", Model: "H100", Health: "ok"},
 			apitype.GPU{Host: "o1", Model: "T4", Health: "cordoned", Why: "XID 63"},
+		), nil
+	case "GET /v1/bookings":
+		return page(
+			apitype.Booking{ID: 1, Tenant: "ann", Pool: "main", GPUs: []int{1}, From: noon.Add(24 * time.Hour), To: noon.Add(56 * time.Hour)},
+			apitype.Booking{ID: 2, Tenant: "maintenance", Pool: "old", GPUs: []int{2}, All: true, From: noon.Add(time.Hour), To: noon.Add(5 * time.Hour)},
 		), nil
 	case "GET /v1/slurm":
 		fmt.Fprintln(a.log, "> GET /v1/slurm")

@@ -39,7 +39,7 @@ func noEffectReason(name string) string {
 	case "nodefile":
 		return "the scheduler chooses the nodes"
 	case "deadline":
-		return "the job waits until it can run for its whole --time"
+		return "the job waits for as long as it takes"
 	case "reservation":
 		return "a job uses its tenant's bookings without naming one; gpupool book lists them"
 	case "distribution":
@@ -60,7 +60,7 @@ func noEffectReason(name string) string {
 // ignored without a warning, so that the warnings that remain are worth reading.
 func isHint(name string) bool {
 	return slices.Contains([]string{
-		"prefer", "batch", "cluster-constraint", "contiguous", "spread-job", "switches", "use-min-nodes", "network", "priority", "time-min",
+		"prefer", "batch", "cluster-constraint", "contiguous", "spread-job", "switches", "use-min-nodes", "network", "priority",
 		"hint", "mem-bind", "cpu-bind", "accel-bind", "gres-flags", "threads-per-core", "cores-per-socket", "sockets-per-node", "ntasks-per-core",
 		"ntasks-per-socket", "extra-node-info", "core-spec", "thread-spec", "tmp", "oversubscribe", "gpu-freq", "cpu-freq", "acctg-freq", "profile", "power",
 		"propagate", "mcs-label", "delay-boot", "reboot", "verbose", "disable-status", "quit-on-interrupt", "threads", "msg-timeout", "slurmd-debug",

@@ -154,11 +154,10 @@ func (f jobFilter) apply(jobs []record, state func(record) jobState) []record {
 	allows := func(list []string, value string) bool { return len(list) == 0 || slices.Contains(list, value) }
 	return slices.DeleteFunc(jobs, func(j record) bool {
 		onNode := len(f.nodes) == 0 || slices.ContainsFunc(j.Members, func(m apitype.Member) bool { return allows(f.nodes, m.Host) })
-		// A partition matches by the job's own, by its pool, or by the name that was given at submission.
 		selected := onNode &&
 			allows(f.users, j.User) &&
 			allows(f.names, j.name()) &&
-			(allows(f.partitions, j.partition()) || allows(f.partitions, j.Pool) || allows(f.partitions, j.option("partition"))) &&
+			(len(f.partitions) == 0 || slices.ContainsFunc(f.partitions, j.isIn)) &&
 			allows(f.accounts, j.account()) &&
 			allows(f.qos, j.Priority) &&
 			allows(f.states, state(j).name)
@@ -166,12 +165,12 @@ func (f jobFilter) apply(jobs []record, state func(record) jobState) []record {
 	})
 }
 
-// collapseArrays merges the tasks of an array that have never started and are in the same state.
+// collapseArrays merges the tasks of an array that have never started and are in the same state and partition.
 func collapseArrays(jobs []record) []record {
 	type group struct {
-		array uint64
-		state string
-		held  bool
+		array            uint64
+		state, partition string
+		held             bool
 	}
 	var lines []record
 	lineOf := map[group]int{}
@@ -180,7 +179,7 @@ func collapseArrays(jobs []record) []record {
 			lines = append(lines, j)
 			continue
 		}
-		key := group{j.Array, j.State, j.Held}
+		key := group{j.Array, j.State, j.partition(), j.Held}
 		if _, seen := lineOf[key]; !seen {
 			lineOf[key] = len(lines)
 			lines = append(lines, j)

@@ -26,6 +26,7 @@ type record struct {
 	*apitype.Task
 	indices   []string // set on a collapsed line, which stands for several tasks of an array, as in 7_[1-4]
 	batchStep bool     // the line is sacct's JOB.batch
+	requeued  bool     // the line is an earlier attempt; see attempts.go
 }
 
 // jobState is a state of Slurm, with its abbreviation.
@@ -35,8 +36,9 @@ func jobStates() []jobState {
 	return []jobState{
 		{"PENDING", "PD"}, {"RUNNING", "R"}, {"SUSPENDED", "S"}, {"COMPLETING", "CG"}, {"COMPLETED", "CD"}, {"CANCELLED", "CA"},
 		{"FAILED", "F"}, {"TIMEOUT", "TO"}, {"NODE_FAIL", "NF"}, {"OUT_OF_MEMORY", "OOM"}, {"DEADLINE", "DL"},
+		{"PREEMPTED", "PR"}, {"REQUEUED", "RQ"}, // Only earlier attempts have these.
 		// No job is ever in the following states, but scripts select them.
-		{"CONFIGURING", "CF"}, {"PREEMPTED", "PR"}, {"BOOT_FAIL", "BF"}, {"REQUEUED", "RQ"}, {"RESIZING", "RS"}, {"REVOKED", "RV"},
+		{"CONFIGURING", "CF"}, {"BOOT_FAIL", "BF"}, {"RESIZING", "RS"}, {"REVOKED", "RV"},
 		{"REQUEUE_HOLD", "RH"}, {"SPECIAL_EXIT", "SE"}, {"STOPPED", "ST"},
 	}
 }
@@ -50,6 +52,8 @@ func (j record) state() jobState {
 	stopping := slices.ContainsFunc(j.Members, func(m apitype.Member) bool { return m.Phase == "stopping" })
 	code := "F"
 	switch state, reason := work.State(j.State), work.Code(j.Reason.Code); {
+	case j.requeued:
+		code = requeueCode(reason)
 	case state == work.Queued:
 		code = "PD"
 	case state == work.Yielding, // It is being preempted.
@@ -94,6 +98,8 @@ func (j record) reason() string {
 		return "Dependency"
 	case code == work.WaitBegin:
 		return "BeginTime"
+	case j.AwaitsMaintenance:
+		return "ReqNodeNotAvail, Reserved for maintenance"
 	case code == work.WaitLimit && j.arrayLimit() != "":
 		return "JobArrayTaskLimit"
 	case code == work.WaitLimit:
@@ -247,6 +253,11 @@ func (j record) nodeList() string {
 
 func (j record) partition() string { return cmp.Or(j.Partition, j.Pool) }
 
+// isIn reports whether a job is in a partition, which may be its pool, or have the name that its submission used.
+func (j record) isIn(partition string) bool {
+	return partition == j.Pool || slices.Contains(strings.Split(j.Partition, ","), partition) || slices.Contains(j.PartitionAliases, partition)
+}
+
 // requestedKind is the GPU model that the job asked for, or "" if it accepts several.
 func (j record) requestedKind() string {
 	if len(j.Kinds) != 1 {
@@ -330,6 +341,12 @@ func (j record) elapsed() time.Duration {
 // timeLimit is 0 if there is none.
 func (j record) timeLimit() time.Duration {
 	limit, _ := work.ParseDuration(cmp.Or(j.MaxRuntime, "0s"))
+	return limit
+}
+
+// minTime is the job's --time-min, or 0.
+func (j record) minTime() time.Duration {
+	limit, _ := work.ParseTimeLimit(j.MinRuntime)
 	return limit
 }
 

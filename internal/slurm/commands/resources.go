@@ -65,20 +65,23 @@ func (inv *invocation) setResources(s *submission, opts job.Options) (err error)
 		s.spec.Memory = fmt.Sprintf("%dMiB", memoryMiB)
 	}
 	s.job.Layout = layout
-	s.job.AsksPartition = layout.GPUs > 0 && len(gputype.PartitionsOf(s.site)) > 0
+	s.job.AsksPartition = (layout.GPUs > 0 || opts.Has("partition")) && len(gputype.PartitionsOf(s.site)) > 0
 	return s.requestLayout()
 }
 
 // requestLayout puts the job's GPUs, CPUs and nodes into its task.
 func (s *submission) requestLayout() (err error) {
 	request, layout := s.job.Request, s.job.Layout
-	gpuType := request.GPUType
-	if gpuType == "" && s.filteredByGPU {
-		gpuType = strings.Join(gputype.Models(s.nodeTypes), "|")
+	kinds := ""
+	if s.filteredByGPU {
+		kinds = strings.Join(gputype.Models(s.nodeTypes), "|")
 	}
-	s.spec.GPUs, err = gpuRequest(layout.GPUs, gpuType)
+	s.spec.GPUs, err = gpuRequest(layout.GPUs, cmp.Or(request.GPUType, kinds))
 	if err != nil {
 		return err
+	}
+	if layout.GPUs > 0 && migProfile(request.GPUType) != "" && kinds != "" {
+		s.spec.GPUs += ":" + kinds
 	}
 	if _, err := work.ParseGPUs(s.spec.GPUs); err != nil {
 		return fmt.Errorf("%s%w", console.ImpossibleRequest, err)

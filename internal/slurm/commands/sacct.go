@@ -15,6 +15,7 @@ import (
 
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/slurm/console"
 	"github.com/gpupool/gpupool/internal/slurm/job"
 )
@@ -148,7 +149,7 @@ func (j record) accountingState() jobState {
 
 func (j record) accountingStateText() string {
 	state := j.accountingState()
-	if j.batchStep && state.code == "TO" {
+	if j.batchStep && (state.code == "TO" || j.requeued) {
 		return "CANCELLED"
 	}
 	if j.Reason.By != "" && !j.batchStep && state.code == "CA" {
@@ -159,10 +160,10 @@ func (j record) accountingStateText() string {
 	return state.name
 }
 
-// accountingExitCode returns sacct's ExitCode. For a cancelled or timed-out job, the signal appears only on the line of
-// its batch step, and the job's own line shows 0:0.
+// accountingExitCode returns sacct's ExitCode. For a cancelled, timed-out or requeued job, the signal appears only on the
+// line of its batch step, and the job's own line shows 0:0.
 func (j record) accountingExitCode() string {
-	if code := j.state().code; !j.batchStep && (code == "CA" || code == "TO") {
+	if code := j.state().code; !j.batchStep && (code == "CA" || code == "TO" || j.requeued && j.Reason.Code != string(work.Retried)) {
 		return "0:0"
 	}
 	return j.exitCode()
@@ -216,7 +217,6 @@ func (inv *invocation) sacct(ctx context.Context, opts job.Options, _ []string) 
 		}
 		return nil
 	}
-	inv.WarnIgnored(opts, "only a job's last attempt is recorded", "duplicates")
 	columns, err1 := accountingColumns(opts)
 	filter, err2 := newJobFilter(opts)
 	refs, err3 := jobsOption(opts)
@@ -227,7 +227,7 @@ func (inv *invocation) sacct(ctx context.Context, opts job.Options, _ []string) 
 	if filter.users == nil && refs == nil && !opts.Has("allusers") && os.Getuid() != 0 {
 		filter.users = []string{job.CurrentUser()}
 	}
-	q := client.TaskQuery{Since: from, Everyone: opts.Has("allusers") || opts.Has("user")}
+	q := client.TaskQuery{Since: from, Everyone: opts.Has("allusers") || opts.Has("user"), Whole: opts.Has("duplicates")}
 	if len(filter.names) == 1 {
 		q.Name = filter.names[0]
 	}
@@ -235,6 +235,9 @@ func (inv *invocation) sacct(ctx context.Context, opts job.Options, _ []string) 
 	api, jobs, err := inv.findJobs(client.OnIncomplete(ctx, func(note string) { lacks = note }), q, refs)
 	if lacks != "" {
 		defer inv.Warnf("%s", printable(lacks))
+	}
+	if opts.Has("duplicates") {
+		jobs = withEarlierAttempts(jobs, from)
 	}
 	if err == nil && slices.ContainsFunc(columns, func(f accountingField) bool { return f.name == "NodeList" }) {
 		err = inferHosts(ctx, api, jobs)
@@ -256,7 +259,7 @@ func (inv *invocation) sacct(ctx context.Context, opts job.Options, _ []string) 
 		wanted := refs == nil ||
 			slices.ContainsFunc(refs, func(r jobRef) bool { return r.matches(j) && (r.step == "" || r.step == "batch") })
 		if wanted && !opts.Has("allocations") && j.isBatch() && j.startTime() != nil {
-			lines = append(lines, record{Task: j.Task, batchStep: true})
+			lines = append(lines, record{Task: j.Task, batchStep: true, requeued: j.requeued})
 		}
 	}
 	return inv.printAccounting(opts, columns, lines)

@@ -6,13 +6,11 @@ import (
 	"fmt"
 	"os/signal"
 	"slices"
-	"strconv"
 	"strings"
 	"syscall"
 	"time"
 
 	"github.com/gpupool/gpupool/client"
-	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/slurm/console"
 	"github.com/gpupool/gpupool/internal/slurm/job"
@@ -22,8 +20,9 @@ const (
 	scontrolOptions  = `o,oneliner d,details a,all local M,clusters|cluster=` // in the syntax of newOptionTable
 	scontrolOperands = `COMMAND
 
-  show job|node|partition [NAME]    show hostnames|hostlist [LIST]    show config    ping
-  hold|release|requeue JOB...       update JobId=JOB [TimeLimit=[+|-]TIME] [StartTime=TIME] [QOS=QOS]`
+  show job|node|partition|reservation [NAME]    show hostnames|hostlist [LIST]    show config    ping
+  hold|release|requeue JOB...
+  update JobId=JOB [TimeLimit=[+|-]TIME] [TimeMin=TIME] [StartTime=TIME] [QOS=QOS] [Partition=LIST] [Gres=gpu:TYPE:N]`
 )
 
 func (inv *invocation) scontrol(ctx context.Context, opts job.Options, args []string) error {
@@ -117,69 +116,4 @@ func awaitStart(ctx context.Context, api *client.Client, id uint64) error {
 		}
 	}
 	return ctx.Err()
-}
-
-func (inv *invocation) update(ctx context.Context, args []string) error {
-	var jobs []string
-	var change apitype.TaskChange
-	var extension time.Duration
-	for i := 0; i < len(args); i++ {
-		key, value, _ := strings.Cut(args[i], "=")
-		ok := true
-		switch strings.ToLower(key) {
-		case "job", "jobid":
-			if value == "" && i+1 < len(args) { // The ID is a separate word, as in "update job 7".
-				i++
-				value = args[i]
-			}
-			jobs = append(jobs, value)
-		case "timelimit":
-			change.MaxRuntime, extension, ok = parseNewLimit(value)
-		case "timelimit+", "timelimit-": // TimeLimit+=30 means TimeLimit=+30.
-			change.MaxRuntime, extension, ok = parseNewLimit(key[len(key)-1:] + value)
-		case "starttime":
-			var at time.Time
-			at, ok = parseTime(value, time.Now(), true /* future */)
-			change.Begin = at.UTC().Format(time.RFC3339)
-		case "qos":
-			change.Priority = value
-		case "nice":
-			nice, err := strconv.Atoi(value)
-			change.Priority = priorityOfNice(nice)
-			ok = err == nil
-		default:
-			return fmt.Errorf("update of %s is not supported: expected JobId with TimeLimit, StartTime, QOS or Nice", key)
-		}
-		if !ok {
-			return fmt.Errorf("invalid value in %s", args[i])
-		}
-	}
-	return inv.changeJobs(ctx, jobs, func(api *client.Client, j record) error {
-		jobChange := change
-		if extension != 0 {
-			if j.timeLimit() == 0 || j.timeLimit()+extension <= 0 {
-				return errors.New("it has no time limit that can be changed by that much")
-			}
-			jobChange.MaxRuntime = (j.timeLimit() + extension).String()
-		}
-		_, err := api.Change(ctx, j.ID, jobChange)
-		return err
-	})
-}
-
-// parseNewLimit parses the value of TimeLimit=. It returns an absolute limit in the API's format or, if text starts
-// with + or -, the difference from the current limit.
-func parseNewLimit(text string) (limit string, difference time.Duration, ok bool) {
-	if job.HasAnyPrefix(text, "+", "-") {
-		difference, ok = job.ParseTimeLimit(text[1:])
-		if text[0] == '-' {
-			difference = -difference
-		}
-		return "", difference, ok
-	}
-	d, ok := job.ParseTimeLimit(text)
-	if d == 0 {
-		return "none", 0, ok
-	}
-	return d.String(), 0, ok
 }

@@ -46,12 +46,12 @@ func (inv *invocation) show(ctx context.Context, opts job.Options, args []string
 		}
 	case "node":
 		describe = describeNodes
-	case "partition":
+	case "part", "partition", "partitionname":
 		describe = describePartitions
-	case "re", "reservation": // "re" is "res" with its s trimmed
-		return errors.New("reservations are bookings here: gpupool book lists them")
+	case "re", "reservation", "reservationname": // "re" is "res" with its s trimmed
+		describe = describeReservations
 	default:
-		return fmt.Errorf("invalid entity %q for keyword show: expected job, node, partition, hostnames, hostlist or config", given)
+		return fmt.Errorf("invalid entity %q for keyword show: expected job, node, partition, reservation, hostnames, hostlist or config", given)
 	}
 	api, err := inv.Connect()
 	if err != nil {
@@ -113,10 +113,11 @@ func (j record) describe() []string {
 		first + " JobName=" + j.name(),
 		fmt.Sprintf("UserId=%s(%s)", j.User, j.uid()),
 		fmt.Sprintf("Priority=%d Account=%s QOS=%s", j.priority(), j.account(), j.Priority),
-		fmt.Sprintf("JobState=%s Reason=%s Dependency=%s", j.state().name, j.reason(), j.dependency()),
+		fmt.Sprintf("JobState=%s Reason=%s Dependency=%s", j.state().name, strings.ReplaceAll(j.reason(), " ", "_"), j.dependency()),
 		fmt.Sprintf("Requeue=%s Restarts=%d BatchFlag=%d ExitCode=%s",
 			cmp.Or(j.option("requeue"), "1"), j.Restarts, map[bool]int{true: 1}[j.isBatch()], j.exitCode()),
-		fmt.Sprintf("RunTime=%s TimeLimit=%s", longDuration(j.elapsed()), j.formatLimit(longDuration, 0)),
+		fmt.Sprintf("RunTime=%s TimeLimit=%s TimeMin=%s", longDuration(j.elapsed()), j.formatLimit(longDuration, 0),
+			formatTime(j.MinRuntime, longDuration, "N/A")),
 		"SubmitTime=" + timestamp(&j.Submitted, ""),
 		fmt.Sprintf("StartTime=%s EndTime=%s", timestamp(cmp.Or(j.startTime(), j.ExpectedStart, j.Begin), "Unknown"),
 			timestamp(cmp.Or(j.Ended, j.RunsUntil), "Unknown")),
@@ -153,14 +154,14 @@ func describeNodes(ctx context.Context, api *client.Client, list string) ([][]st
 		if n.isOfKind || names != nil && !slices.Contains(names, n.Name) {
 			continue
 		}
-		state, _ := n.state()
 		entries = append(entries, []string{
 			"NodeName=" + n.Name,
 			fmt.Sprintf("CPUAlloc=%d CPUTot=%d", n.usedCPUs(), n.totalCPUs()),
+			"AvailableFeatures=" + n.featureList(),
 			"Gres=" + n.gres(false /* onlyUsed */),
 			"GresUsed=" + n.gres(true /* onlyUsed */),
 			fmt.Sprintf("RealMemory=%d AllocMem=%d", n.MemoryMiB, n.MemoryMiB-n.FreeMemoryMiB),
-			"State=" + strings.ToUpper(state),
+			"State=" + strings.ToUpper(n.fullState()),
 			"Partitions=" + strings.Join(n.partitions, ","),
 			fmt.Sprintf("CfgTRES=cpu=%d,mem=%s,gres/gpu=%d", n.totalCPUs(), formatMemory(n.MemoryMiB), len(n.GPUs)),
 			fmt.Sprintf("AllocTRES=cpu=%d,gres/gpu=%d", n.usedCPUs(), n.usedGPUs()),
@@ -173,7 +174,7 @@ func describeNodes(ctx context.Context, api *client.Client, list string) ([][]st
 }
 
 func describePartitions(ctx context.Context, api *client.Client, name string) ([][]string, error) {
-	nodes, err := listNodes(ctx, api)
+	nodes, err := listNodes(ctx, api, strings.Fields(name)...)
 	var entries [][]string
 	// The nodes are ordered by partition, and each iteration consumes those of one.
 	for len(nodes) > 0 {
@@ -198,6 +199,7 @@ func describePartitions(ctx context.Context, api *client.Client, name string) ([
 			"PartitionName=" + first.partition,
 			defaults,
 			"Nodes=" + group.names(),
+			"PriorityJobFactor=1 PriorityTier=1",
 			fmt.Sprintf("State=UP TotalCPUs=%d TotalNodes=%d", cpus, len(group)),
 			fmt.Sprintf("TRES=cpu=%d,mem=%s,node=%d,gres/gpu=%d", cpus, formatMemory(memory), len(group), gpus),
 		})

@@ -4,204 +4,19 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"math"
 	"os"
+	"os/user"
 	"slices"
 	"strconv"
 	"strings"
-	"time"
 
-	"github.com/gpupool/gpupool/client"
-	"github.com/gpupool/gpupool/client/apitype"
-	"github.com/gpupool/gpupool/internal/core/work"
-	"github.com/gpupool/gpupool/internal/slurm/gputype"
 	"github.com/gpupool/gpupool/internal/slurm/hostlist"
 	"github.com/gpupool/gpupool/internal/slurm/job"
 )
 
 // sinfoOptions lists sinfo's options. Each word is [SHORT,]NAME[|ALIAS], followed by = if it requires a value.
 const sinfoOptions = `p,partition= n,nodes= t,states= N,Node l,long s,summarize R,list-reasons o,format= O,Format= h,noheader S,sort=
-	i,iterate= a,all e,exact local noconvert M,clusters|cluster=`
-
-// node is a host in Slurm's terms, as one partition sees it.
-type node struct {
-	apitype.Host
-	partition          string // its pool, or one that selects some of the pool's kinds of GPU
-	isOfKind           bool   // the latter, so only those GPUs count
-	inDefault          bool   // the partition is the default
-	maxRun, defaultRun string // the partition's time limits for the caller, or ""
-	gpus               []apitype.GPU
-
-	partitions []string // all that have the host; only if isOfKind is false
-}
-
-// listNodes returns the hosts once for each partition that has them. The pools come first, as the server orders them.
-func listNodes(ctx context.Context, api *client.Client) ([]node, error) {
-	pools, err := api.Pools(ctx)
-	if err != nil {
-		return nil, err
-	}
-	hosts, err := client.All(api.Hosts(ctx))
-	if err != nil {
-		return nil, err
-	}
-	gpus := map[string][]apitype.GPU{}
-	for gpu, err := range api.GPUs(ctx, client.GPUQuery{}) {
-		if err != nil {
-			return nil, err
-		}
-		gpus[gpu.Host] = append(gpus[gpu.Host], gpu)
-	}
-	var nodes []node
-	for i, pool := range pools {
-		for _, host := range hosts {
-			if host.Pool == pool.Name {
-				nodes = append(nodes, node{Host: host, partition: pool.Name, inDefault: i == 0, // The first pool is the default.
-					maxRun: pool.MaxRun, defaultRun: pool.DefaultRun, gpus: gpus[host.Name], partitions: []string{pool.Name}})
-			}
-		}
-	}
-	if !slices.ContainsFunc(pools, func(p apitype.Pool) bool { return len(p.Kinds) > 0 }) {
-		return nodes, nil
-	}
-	site, err := api.SlurmSite(ctx)
-	return withKindPartitions(nodes, pools, gputype.PartitionsOf(site)), err
-}
-
-// withKindPartitions adds the nodes of the partitions that select kinds of GPU. The one that plain jobs get is the default.
-func withKindPartitions(nodes []node, pools []apitype.Pool, partitions gputype.Partitions) []node {
-	var added []node
-	for _, pool := range pools {
-		var defaults []string
-		for _, kind := range pool.Kinds {
-			if kind.Default {
-				defaults = append(defaults, kind.Kind)
-			}
-		}
-		plain := partitions.Covering(pool.Name, defaults)
-		for _, p := range partitions {
-			for i, n := range nodes {
-				if n = n.within(p, pool); p.Pool == pool.Name && n.Pool == pool.Name && len(n.gpus) > 0 {
-					n.inDefault = pool.Name == pools[0].Name && p.Name == plain
-					nodes[i].partitions = append(nodes[i].partitions, p.Name)
-					added = append(added, n)
-				}
-			}
-		}
-		for i := range nodes {
-			nodes[i].inDefault = nodes[i].inDefault && (plain == "" || nodes[i].Pool != pool.Name)
-		}
-	}
-	return append(nodes, added...)
-}
-
-// within returns a node with only the GPUs of a partition, and the shortest limits of their kinds.
-func (n node) within(p gputype.Partition, pool apitype.Pool) node {
-	out := node{Host: n.Host, partition: p.Name, isOfKind: true}
-	out.GPUs, out.FreeGPUs = nil, 0
-	for _, g := range n.gpus {
-		if slices.Contains(p.Models, g.Model) {
-			out.gpus, out.GPUs = append(out.gpus, g), append(out.GPUs, g.GPU)
-			if g.State == "free" {
-				out.FreeGPUs++
-			}
-		}
-	}
-	for _, kind := range pool.Kinds {
-		if slices.Contains(p.Models, kind.Kind) {
-			out.maxRun, out.defaultRun = shorterLimit(out.maxRun, kind.MaxRun), shorterLimit(out.defaultRun, kind.DefaultRun)
-		}
-	}
-	return out
-}
-
-// shorterLimit compares two durations of the API, where "" is no limit.
-func shorterLimit(a, b string) string {
-	x, _ := work.ParseTimeLimit(a)
-	if y, _ := work.ParseTimeLimit(b); x == 0 || y != 0 && y < x {
-		return b
-	}
-	return a
-}
-
-// formatTime formats a partition's limit, or returns none if it has none.
-func formatTime(limit string, format func(time.Duration) string, none string) string {
-	d, err := work.ParseDuration(limit)
-	if err != nil || d == 0 {
-		return none
-	}
-	return format(d)
-}
-
-func (n node) totalCPUs() int { return int(n.CPUs) }
-
-func (n node) usedCPUs() int { return min(int(math.Ceil(n.CPUs-n.FreeCPUs)), n.totalCPUs()) }
-
-// isUsed counts a kept GPU as used, since a job cannot have it.
-func isUsed(g apitype.GPU) bool { return len(g.Holders) > 0 || g.State == "kept" }
-
-func (n node) usedGPUs() (used int) {
-	for _, g := range n.gpus {
-		if isUsed(g) {
-			used++
-		}
-	}
-	return used
-}
-
-// isDrained reports whether the node has GPUs, but none that is schedulable.
-func (n node) isDrained() bool {
-	return len(n.gpus) > 0 && !slices.ContainsFunc(n.gpus, func(g apitype.GPU) bool { return g.Health == "ok" })
-}
-
-// state returns the node's state and its abbreviation.
-func (n node) state() (long, short string) {
-	switch busy := n.usedGPUs() > 0 || n.usedCPUs() > 0; {
-	case !n.Up:
-		return "down", "down"
-	case n.isDrained() && busy:
-		return "draining", "drng"
-	case n.isDrained():
-		return "drained", "drain"
-	case !busy:
-		return "idle", "idle"
-	case n.usedGPUs() > 0 && n.FreeGPUs == 0, // All its GPUs are in use.
-		n.usedCPUs() > 0 && n.usedCPUs() == n.totalCPUs(): // All its CPUs are in use.
-		return "allocated", "alloc"
-	}
-	return "mixed", "mix"
-}
-
-func (n node) reason() string {
-	switch {
-	case !n.Up:
-		return "Not responding"
-	case n.isDrained():
-		return cmp.Or(n.gpus[0].Why, n.gpus[0].Health)
-	}
-	if i := slices.IndexFunc(n.gpus, func(g apitype.GPU) bool { return g.State == "kept" && g.Kept != nil }); i >= 0 {
-		return "GPUs kept for " + n.gpus[i].Kept.Text
-	}
-	return "none"
-}
-
-// gres lists the node's GPUs, or only those in use, by model.
-func (n node) gres(onlyUsed bool) string {
-	var models []string
-	count := map[string]int{}
-	for _, gpu := range n.gpus {
-		if !slices.Contains(models, gpu.Model) {
-			models = append(models, gpu.Model)
-		}
-		if !onlyUsed || isUsed(gpu) {
-			count[gpu.Model]++
-		}
-	}
-	for i, model := range models {
-		models[i] = fmt.Sprintf("gpu:%s:%d", gputype.Of(model), count[model])
-	}
-	return cmp.Or(strings.Join(models, ","), null)
-}
+	T,reservation d,dead r,responding i,iterate= a,all e,exact local noconvert M,clusters|cluster=`
 
 // nodeGroup is one line of sinfo.
 type nodeGroup []node
@@ -268,8 +83,8 @@ func sinfoFields() []field[nodeGroup] {
 		{'G', "Gres", "GRES", first(func(n node) any { return n.gres(false /* onlyUsed */) })},
 		{0, "GresUsed", "GRES_USED", first(func(n node) any { return n.gres(true /* onlyUsed */) })},
 		{'E', "Reason", "REASON", first(func(n node) any { return n.reason() })},
-		{'f', "Features", "AVAIL_FEATURES", fixed(null)},
-		{'b', "features_act", "ACTIVE_FEATURES", fixed(null)},
+		{'f', "Features", "AVAIL_FEATURES", first(func(n node) any { return n.featureList() })},
+		{'b', "features_act", "ACTIVE_FEATURES", first(func(n node) any { return n.featureList() })},
 		{'O', "CPUsLoad", "CPU_LOAD", fixed("N/A")},
 		{'L', "DefaultTime", "DEFAULTTIME", first(func(n node) any { return formatTime(n.defaultRun, shortDuration, "n/a") })},
 		{'s', "Size", "JOB_SIZE", fixed("1-infinite")},
@@ -277,17 +92,48 @@ func sinfoFields() []field[nodeGroup] {
 		{'h', "OverSubscribe", "OVERSUBSCRIBE", fixed("NO")},
 		{'g', "Groups", "GROUPS", fixed("all")},
 		{'V', "Cluster", "CLUSTER", fixed(job.ClusterName)},
+		{'p', "PriorityTier", "PRIO_TIER", fixed("1")}, // No partition goes before another.
+		{'I', "PriorityJobFactor", "PRIO_JOB_FACTOR", fixed("1")},
+		{'M', "PreemptMode", "PREEMPT_MODE", fixed("REQUEUE")},
+		{'B', "MaxCPUsPerNode", "MAX_CPUS_PER_NODE", fixed("UNLIMITED")},
+		{'S', "AllocNodes", "ALLOCNODES", fixed("all")},
+		{0, "StateComplete", "STATECOMPLETE", first(func(n node) any { return n.fullState() })},
+		{'u', "User", "USER", first(func(n node) any { return n.reasonBy() })},
+		{'U', "UserLong", "USER", first(func(n node) any { return withUID(n.reasonBy()) })},
+		{'H', "TimeStamp", "TIMESTAMP", first(func(n node) any { return n.reasonTime() })},
+		{'o', "NodeAddr", "NODE_ADDR", first(func(n node) any { return n.Name })},
+		{'v', "Version", "VERSION", fixed(slurmVersion)},
+
+		// gpupool does not know the following. They are what Slurm prints for a node of which slurm.conf gives only the CPUs.
+		{'X', "Sockets", "SOCKETS", first(func(n node) any { return n.totalCPUs() })},
+		{'Y', "Cores", "CORES", fixed("1")},
+		{'Z', "Threads", "THREADS", fixed("1")},
+		{'z', "SocketCoreThread", "S:C:T", first(func(n node) any { return fmt.Sprint(n.totalCPUs(), ":1:1") })},
+		{'d', "Disk", "TMP_DISK", fixed("0")},
+		{'w', "Weight", "WEIGHT", fixed("1")},
+		{0, "Comment", "COMMENT", fixed(null)},
+		{0, "Extra", "EXTRA", fixed(null)},
 	}
+}
+
+// withUID adds a user's number, as in root(0), if the name is a Unix user's.
+func withUID(name string) string {
+	if u, err := user.Lookup(name); err == nil {
+		return name + "(" + u.Uid + ")"
+	}
+	return name
 }
 
 func sinfoDefaultFormat(opts job.Options) string {
 	switch {
+	case opts.Has("list-reasons") && opts.Has("long"):
+		return "%20E %12U %19H %6t %N"
 	case opts.Has("list-reasons"):
-		return "%20E %N"
+		return "%20E %9u %19H %N"
 	case opts.Has("summarize"):
 		return "%#P %.5a %.10l %.16F %N"
 	case opts.Has("Node") && opts.Has("long"):
-		return "%#N %.6D %#P %.11T %4c %.6m %#G %20E"
+		return "%#N %.6D %#P %.11T %4c %.8z %.6m %.8d %.6w %.8f %20E"
 	case opts.Has("Node"):
 		return "%#N %.6D %#.P %6t"
 	case opts.Has("long"):
@@ -310,16 +156,16 @@ func (inv *invocation) sinfo(ctx context.Context, opts job.Options, _ []string) 
 	partitions := opts.List("partition")
 	states := opts.List("states")
 	return inv.iterate(ctx, opts, func() error {
-		nodes, err := listNodes(ctx, api)
+		if opts.Has("reservation") {
+			return inv.listReservations(ctx, api, !opts.Has("noheader"))
+		}
+		nodes, err := listNodes(ctx, api, partitions...)
 		if err != nil {
 			return err
 		}
 		nodes = slices.DeleteFunc(nodes, func(n node) bool {
-			long, short := n.state()
-			inState := slices.ContainsFunc(states, func(s string) bool {
-				return slices.Contains([]string{long, short, "all"}, strings.ToLower(s))
-			})
-			return (states != nil && !inState) ||
+			return (states != nil && !slices.ContainsFunc(states, n.hasState)) ||
+				(opts.Has("dead") && n.Up) || (opts.Has("responding") && !n.Up) ||
 				(names != nil && !slices.Contains(names, n.Name)) ||
 				(partitions != nil && !slices.Contains(partitions, n.partition)) ||
 				(opts.Has("list-reasons") && n.Up && !n.isDrained()) // --list-reasons omits healthy nodes.

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"path"
 	"regexp"
 	"slices"
 	"strings"
@@ -27,110 +26,58 @@ func fetchSite(ctx context.Context, api *client.Client, opts job.Options) (apity
 	return api.SlurmSite(ctx)
 }
 
-func findAlias(aliases []apitype.SlurmAlias, name string) (apitype.SlurmAlias, bool) {
-	for _, alias := range aliases {
-		for _, pattern := range alias.Names {
-			if matches, _ := path.Match(strings.ToLower(pattern), strings.ToLower(name)); matches {
-				return alias, true
-			}
-		}
-	}
-	return apitype.SlurmAlias{}, false
-}
-
-// selectNodes applies a job's partition, GPU type and constraint, in that order of precedence. It sets
-// the task's pool, and narrows s.nodeTypes to the node types that the job may use.
+// selectNodes applies a job's partitions, GPU type and constraint, which must all hold. It sets the task's pool, and
+// narrows s.nodeTypes to the node types that the job may use.
 //
 // Each of the three may be an alias, which the admin has mapped to a pool, a GPU model or both. The first that names a
 // pool selects it, and the default is the server's first pool. The GPU models then filter that pool's node types.
 func (inv *invocation) selectNodes(s *submission, opts job.Options) error {
-	partition, err := inv.resolvePartition(s.site, opts.Get("partition"))
-	if err != nil {
-		return err
-	}
 	r := &s.job.Request
-	gpuType, mapped := findAlias(s.site.GPUTypes, r.GPUType)
+	typed := r.GPUType
+	gpuType, mapped := gputype.FindAlias(s.site.GPUTypes, r.GPUType)
 	if r.GPUType == "" {
 		gpuType = apitype.SlurmAlias{} // The pattern * would match even the empty name.
 	} else if mapped {
 		r.GPUType = gpuType.Model
 	}
+	partition, err := inv.choosePartition(s.site, opts.Get("partition"), apitype.SlurmAlias{Pool: gpuType.Pool, Model: r.GPUType})
+	if err != nil {
+		return err
+	}
 
 	// Choose the pool.
 	terms := constraintTerms(opts.Get("constraint"))
-	s.spec.Pool = cmp.Or(partition.Pool, gpuType.Pool)
+	s.spec.Pool = cmp.Or(namedPool(s.site, partition), gpuType.Pool)
 	for _, feature := range slices.Concat(terms...) {
-		alias, _ := findAlias(s.site.Constraints, feature)
+		alias, _ := gputype.FindAlias(s.site.Constraints, feature)
 		s.spec.Pool = cmp.Or(s.spec.Pool, alias.Pool)
 	}
 	if len(s.site.Pools) == 0 { // No option needed the site, so it was not fetched.
 		return nil
 	}
+	if gpuType.Pool != "" && gpuType.Pool != s.spec.Pool && r.GPUType == "" { // Nothing else would be left of the type.
+		return fmt.Errorf("%sGPUs of the type %s are in partition %s, not in %s", console.ImpossibleRequest, typed, gpuType.Pool, opts.Get("partition"))
+	}
 
 	// Start from all node types of that pool, and narrow them by GPU model.
-	pool := cmp.Or(s.spec.Pool, s.site.Pools[0])
-	inPool := slices.DeleteFunc(slices.Clone(s.site.Nodes), func(n apitype.NodeType) bool { return n.Pool != pool })
+	inPool := gputype.InPool(s.site, cmp.Or(s.spec.Pool, s.site.Pools[0]))
 	s.nodeTypes = inPool
-	if r.GPUType == "" && partition.Model != "" {
-		if matched := s.filterByGPU(partition.Model); !matched {
-			return fmt.Errorf("%sslurm.partitions maps %s to %s, which pool %s lacks",
-				console.ImpossibleRequest, opts.Get("partition"), partition.Model, pool)
-		}
-	}
 	// Once a GPU type has narrowed s.nodeTypes, their models replace it in the request. A MIG profile, or a type that
 	// matches no node, is left for the server to accept or reject.
-	if r.GPUType != "" && migProfile(r.GPUType) == "" {
-		if matched := s.filterByGPU(r.GPUType); matched {
-			r.GPUType = ""
-		}
+	if r.GPUType != "" && migProfile(r.GPUType) == "" && s.filterByGPU(r.GPUType) {
+		r.GPUType = ""
 	}
-	return inv.applyConstraint(s, terms, inPool)
-}
-
-// resolvePartition returns the pool and GPU model of the first known partition in a list.
-func (inv *invocation) resolvePartition(site apitype.SlurmSite, list string) (apitype.SlurmAlias, error) {
-	if list == "" {
-		return apitype.SlurmAlias{}, nil
+	ignored, err := s.applyConstraint(terms, inPool)
+	for _, term := range ignored {
+		inv.Warnf("--constraint=%s has no effect: no node has that feature; %s", term, constraintAdvice)
 	}
-	names := strings.Split(list, ",")
-	if union, ok := unionOfKinds(site, names); ok {
-		return union, nil
+	if err != nil {
+		return err
 	}
-	for _, name := range names {
-		alias, known := findAlias(site.Partitions, name)
-		// A pool's own name wins over an alias. If the server has listed no pools, the name is sent unchanged.
-		if slices.Contains(site.Pools, name) || len(site.Pools) == 0 {
-			alias = apitype.SlurmAlias{Pool: name}
-			known = true
-		}
-		if known && len(names) > 1 && len(site.Pools) > 1 {
-			inv.Warnf("a job is queued in one partition: using %s", name)
-		}
-		if known {
-			return alias, nil
-		}
+	if s.filteredByGPU {
+		s.spec.Labels[gputype.KindLabel] = strings.Join(gputype.Models(s.nodeTypes), "|")
 	}
-	const advice = "an admin can map the name with slurm.partitions in the server's configuration"
-	if len(site.Pools) > 1 {
-		return apitype.SlurmAlias{}, fmt.Errorf("%s%s is not one of %s; use -p or SBATCH_PARTITION, or %s",
-			invalidPartition, list, strings.Join(site.Pools, ", "), advice)
-	}
-	inv.Warnf("there is no partition %s: using %s, the only one; %s", list, site.Pools[0], advice)
-	return apitype.SlurmAlias{}, nil
-}
-
-// unionOfKinds resolves a list such as big,small, whose partitions all select kinds of GPU in one pool. The job can have any.
-func unionOfKinds(site apitype.SlurmSite, names []string) (union apitype.SlurmAlias, ok bool) {
-	var models []string
-	for i, name := range names {
-		alias, _ := findAlias(site.Partitions, name)
-		if alias.Model == "" || slices.Contains(site.Pools, name) || i > 0 && alias.Pool != union.Pool {
-			return union, false
-		}
-		models = append(models, alias.Model)
-		union = apitype.SlurmAlias{Pool: alias.Pool, Model: strings.Join(models, "|")}
-	}
-	return union, len(site.Pools) > 0
+	return s.applyPartition(partition, opts)
 }
 
 // constraintTerms reads --constraint as terms that must all hold, each with its alternatives. Brackets
@@ -144,14 +91,15 @@ func constraintTerms(text string) (terms [][]string) {
 	return terms
 }
 
+const constraintAdvice = "an admin can map it to a pool or a GPU model with slurm.constraints in the server's configuration"
+
 // applyConstraint narrows s.nodeTypes to those that satisfy every term of --constraint. A feature counts if it is an
-// alias, or describes a GPU that the pool has. A term without such a feature is ignored with a warning.
-func (inv *invocation) applyConstraint(s *submission, terms [][]string, inPool []apitype.NodeType) error {
-	const advice = "an admin can map it to a pool or a GPU model with slurm.constraints in the server's configuration"
+// alias, or describes a GPU that the pool has. A term without such a feature is ignored, and returned.
+func (s *submission) applyConstraint(terms [][]string, inPool []apitype.NodeType) (ignored []string, err error) {
 	for _, features := range terms {
 		var models []string
 		for _, feature := range features {
-			if alias, mapped := findAlias(s.site.Constraints, feature); mapped {
+			if alias, mapped := gputype.FindAlias(s.site.Constraints, feature); mapped {
 				models = append(models, alias.Model)
 			} else if len(gputype.Select(inPool, feature)) > 0 {
 				models = append(models, feature)
@@ -159,15 +107,15 @@ func (inv *invocation) applyConstraint(s *submission, terms [][]string, inPool [
 		}
 		switch term := strings.Join(features, "|"); {
 		case models == nil:
-			inv.Warnf("--constraint=%s has no effect: no node has that feature; %s", term, advice)
+			ignored = append(ignored, term)
 		case slices.Contains(models, "") || len(s.nodeTypes) == 0:
 			// There is nothing to filter: an alias without a model accepts any GPU, or the pool has no nodes.
 		case !s.filterByGPU(models...): // The call narrows s.nodeTypes, unless no node type would be left.
-			return fmt.Errorf("%sno node has the feature %s and also meets the job's other constraints; %s",
-				console.ImpossibleRequest, term, advice)
+			return ignored, fmt.Errorf("%sno node has the feature %s and also meets the job's other constraints; %s",
+				console.ImpossibleRequest, term, constraintAdvice)
 		}
 	}
-	return nil
+	return ignored, nil
 }
 
 // filterByGPU keeps the node types whose GPU matches one of the names. If none matches, it changes nothing and returns

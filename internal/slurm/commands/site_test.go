@@ -70,7 +70,7 @@ func TestOneServerWithTwoKinds(t *testing.T) {
 	big, small := testNodes("lab", "A100-80GB", "Ampere", 1, 4, 81920), testNodes("lab", rtx, "Ada", 1, 4, 24564)
 	big.HostCPUs, small.HostCPUs, small.Hosts, small.Default = 64, 64, big.Hosts, true
 	site := apitype.SlurmSite{Pools: []string{"lab"}, Nodes: []apitype.NodeType{big, small}, Partitions: []apitype.SlurmAlias{
-		{Names: []string{"gpu-*", "big"}, Model: "A100"}, {Names: []string{"small"}, Model: "4090"},
+		{Names: []string{"gpu-*", "big"}, Model: "A100"}, {Names: []string{"small"}, Model: "4090"}, {Names: []string{"debug"}, Pool: "lab"},
 	}}
 	checkTranslations(t, site, map[string][]string{
 		"-n48 --gres=gpu:a100:1":             {"members=0 gpus=1:A100-80GB cpus=48 ", noWarning},
@@ -90,6 +90,24 @@ func TestOneServerWithTwoKinds(t *testing.T) {
 		"--tres-per-task=gres:gpu:2":                {"gpus=2 "},
 		"--tres-per-task=license/matlab=1":          {"Invalid --tres-per-task"},
 		"-G1 --oom-kill-step=1 --segment=1":         {noWarning},
+	})
+
+	const both = "gpus=1:A100-80GB|" + rtx + " "
+	checkTranslations(t, site, map[string][]string{
+		"-G1 -p small,big,debug":                   {both, noWarning},
+		"-G1 -p debug,small":                       {both, noWarning},
+		"-G1 -p small,lab":                         {both, noWarning},
+		"-G1 -p debug,lab":                         {"gpus=1 ", noWarning},
+		"-G1 -p small,typo,big":                    {both, "no partition typo: using small,big"},
+		"-G1 -p small,big,debug -t 2-0":            {"gpus=1:" + rtx + " ", noWarning},
+		"-G1 -p big -t 2-0":                        {"gpus=1:A100-80GB "}, // The server refuses it.
+		"-p small,big --gres=gpu:a100:1":           {"gpus=1:A100-80GB ", noWarning},
+		"-p lab --gres=gpu:a100:1":                 {"gpus=1:A100-80GB ", noWarning},
+		"-p big --gres=gpu:1g.10gb:1":              {"gpus=1g.10gb:A100-80GB "},
+		"-p small --gres=gpu:a100:1":               {console.ImpossibleRequest, "partition small has only"},
+		"-p small --gpus-per-task=a100:1 -n1":      {console.ImpossibleRequest},
+		"-p small -G1 -C a100":                     {console.ImpossibleRequest},
+		"-p small --tres-per-task=gres/gpu:a100=1": {console.ImpossibleRequest},
 	})
 
 	partitions := gputype.PartitionsOf(site)
@@ -117,7 +135,9 @@ func TestSeveralPools(t *testing.T) {
 		"-p GPU-long":                    {"pool=old ", noWarning},
 		"-p main":                        {"pool=main "},
 		"-p small -G1":                   {"gpus=1:A100-40GB "},
-		"-p small -Gh100:1":              {"gpus=1:H100-80GB "},
+		"-p small -Gh100:1":              {console.ImpossibleRequest, "partition small has only"},
+		"-p main,old -Gv100:1":           {"pool=old ", "using old"},
+		"-p lost,small -G1":              {"gpus=1:A100-40GB "},
 		"-p lost -G1":                    {"maps lost to B200"},
 		"-p other":                       {invalidPartition, "slurm.partitions"},
 		"--gres=gpu:rtx_3090:2":          {"pool=old ", "gpus=2:V100-32GB "},
@@ -200,4 +220,9 @@ func TestUsageColumns(t *testing.T) {
 	if want := []string{"01:00:01", "01:00:00", "00:01.500", "1.50G", "01:00:01", mean, "cpu=01:00:01,gres/gpumem=900M,mem=1572864K", mean}; !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
 	}
+}
+
+// limitedPools gives the A100s of the pool lab a time limit of one day, and its other GPUs none.
+func limitedPools() []apitype.Pool {
+	return []apitype.Pool{{Name: "lab", Kinds: []apitype.PoolKind{{Kind: "A100-80GB", MaxRun: "24h"}}}}
 }

@@ -32,7 +32,7 @@ func translateAt(site apitype.SlurmSite, line string) string {
 	if opts, err = c.settleOptions(opts); err != nil {
 		return err.Error()
 	}
-	s, err := c.newSubmission(site, opts, "job", []string{scriptArgument})
+	s, err := c.newSubmission(site, limitedPools(), opts, "job", []string{scriptArgument})
 	if err != nil {
 		return err.Error()
 	}

@@ -78,6 +78,7 @@ func squeueFields() []field[record] {
 		{0, "cpus-per-task", "CPUS_PER_TASK", label("cpus-per-task", "1")},
 		{0, "StdOut", "STDOUT", func(j record) string { return j.file("output") }},
 		{0, "StdErr", "STDERR", func(j record) string { return j.file("error") }},
+		{0, "MinTime", "TIME_MIN", func(j record) string { return shortDuration(j.minTime()) }},
 		{0, "RestartCnt", "RESTART_COUNT", number(func(j record) int { return j.Restarts })},
 		{0, "Cluster", "CLUSTER", constant[record](job.ClusterName)},
 	}

@@ -25,15 +25,13 @@ import (
 // labelPrefix starts the labels that record options for squeue, sacct and scontrol.
 const labelPrefix = "slurm."
 
-// invalidPartition is Slurm's phrase, which scripts look for.
-const invalidPartition = "Invalid partition name specified: "
-
 // submission is a job that is being translated into a task.
 type submission struct {
 	spec apitype.TaskSpec
 	job  job.Job
 
 	site          apitype.SlurmSite  // the cluster's pools, node types and aliases
+	pools         []apitype.Pool     // with the caller's time limits; only for a list of partitions
 	nodeTypes     []apitype.NodeType // node types that the job may run on; nil if unknown
 	filteredByGPU bool               // nodeTypes has been filtered by GPU model
 }
@@ -48,7 +46,13 @@ func (inv *invocation) prepare(ctx context.Context, opts job.Options, defaultNam
 	if err != nil {
 		return nil, nil, err
 	}
-	s, err := inv.newSubmission(site, opts, defaultName, args)
+	var pools []apitype.Pool
+	if strings.Contains(opts.Get("partition"), ",") {
+		if pools, err = api.Pools(ctx); err != nil {
+			return nil, nil, err
+		}
+	}
+	s, err := inv.newSubmission(site, pools, opts, defaultName, args)
 	// The nodes of a job reach each other through the server. Other hosts cannot use its Unix socket, so they need a
 	// saved login. SharedHome means that jobs run on several hosts with common home directories, and api.Here that
 	// this client uses the socket.
@@ -67,12 +71,12 @@ func (s *submission) hostCount() (n int) {
 }
 
 // newSubmission translates the options that sbatch, srun and salloc share. args become the supervisor's arguments.
-func (inv *invocation) newSubmission(site apitype.SlurmSite, opts job.Options, defaultName string, args []string) (*submission, error) {
+func (inv *invocation) newSubmission(site apitype.SlurmSite, pools []apitype.Pool, opts job.Options, defaultName string, args []string) (*submission, error) {
 	self, err := os.Executable()
 	if err != nil {
 		return nil, err
 	}
-	s := &submission{site: site, job: job.Job{FromSalloc: inv.Name == "salloc"}}
+	s := &submission{site: site, pools: pools, job: job.Job{FromSalloc: inv.Name == "salloc"}}
 	s.job.Options = slices.DeleteFunc(slices.Clone(opts), func(o job.Option) bool { return o.Name == "wrap" })
 	s.spec = apitype.TaskSpec{
 		Name:     cmp.Or(opts.Get("job-name"), defaultName),
@@ -132,6 +136,17 @@ func setTimes(s *submission, opts job.Options) error {
 		s.spec.MaxRuntime = limit.String()
 	} else if opts.Has("time") { // It asks for the partition's maximum, not its default.
 		s.spec.MaxRuntime = "none"
+	}
+	if opts.Has("time-min") {
+		least, ok := job.ParseTimeLimit(opts.Get("time-min"))
+		switch {
+		case !ok:
+			return console.BadOption("Invalid --time-min specification %q: expected a time as for --time", opts.Get("time-min"))
+		case limit > 0 && least > limit:
+			return console.Failf("Invalid time-min specification: %s exceeds the job's --time of %s", shortDuration(least), shortDuration(limit))
+		case least > 0:
+			s.spec.MinRuntime = least.String()
+		}
 	}
 	if opts.Has("begin") {
 		at, ok := parseTime(opts.Get("begin"), time.Now(), true /* future */)

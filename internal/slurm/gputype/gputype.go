@@ -3,7 +3,6 @@
 package gputype
 
 import (
-	"cmp"
 	"slices"
 	"strconv"
 	"strings"
@@ -98,42 +97,4 @@ func splitGPUName(name, architecture string) (family string, gib float64) {
 		}
 	}
 	return family, gib
-}
-
-// Partition is an entry of slurm.partitions that selects kinds of GPU in a pool that has several.
-type Partition struct {
-	Name, Pool string
-	Models     []string
-}
-
-// Partitions are in the order of the configuration.
-type Partitions []Partition
-
-// PartitionsOf names each such entry by its first name that is no pattern.
-func PartitionsOf(site apitype.SlurmSite) (out Partitions) {
-	if len(site.Pools) == 0 {
-		return nil
-	}
-	for _, alias := range site.Partitions {
-		pool := cmp.Or(alias.Pool, site.Pools[0])
-		nodes := slices.DeleteFunc(slices.Clone(site.Nodes), func(n apitype.NodeType) bool { return n.Pool != pool || n.GPUs == 0 })
-		i := slices.IndexFunc(alias.Names, func(name string) bool {
-			isTaken := slices.Contains(site.Pools, name) || slices.ContainsFunc(out, func(p Partition) bool { return p.Name == name })
-			return !isTaken && !strings.ContainsAny(name, `*?[\`)
-		})
-		if models := Models(Select(nodes, alias.Model)); i >= 0 && len(models) > 0 && len(Models(nodes)) > 1 {
-			out = append(out, Partition{alias.Names[i], pool, models})
-		}
-	}
-	return out
-}
-
-// Covering names the first partition of a pool that has all of some kinds, or returns "".
-func (all Partitions) Covering(pool string, kinds []string) string {
-	for _, p := range all {
-		if p.Pool == pool && len(kinds) > 0 && !slices.ContainsFunc(kinds, func(kind string) bool { return !slices.Contains(p.Models, kind) }) {
-			return p.Name
-		}
-	}
-	return ""
 }

@@ -180,6 +180,9 @@ func (st *State) addSchedule(out *apitype.Task, t *engine.Task) {
 	out.After = IDs(s.After)
 	out.AfterAny = IDs(s.AfterAny)
 	out.MaxRuntime = formatDuration(t.RunTimeLimit())
+	out.MinRuntime = formatDuration(s.MinRuntime)
+	out.AwaitsMaintenance = t.Eligible() && st.AwaitsMaintenance(t)
+	out.EarlierAttempts = attemptsToAPI(t)
 	if !t.HasEnded() {
 		out.MaxIdle = formatDuration(t.IdleLimit())
 	}
@@ -220,6 +223,21 @@ func (st *State) addSchedule(out *apitype.Task, t *engine.Task) {
 	if s.User != nil {
 		out.User = s.User.Name
 	}
+}
+
+func attemptsToAPI(t *engine.Task) (out []apitype.EarlierAttempt) {
+	for _, a := range t.EarlierAttempts {
+		out = append(out, apitype.EarlierAttempt{
+			Started:    a.Started.Std(),
+			Ended:      a.Ended.Std(),
+			Code:       string(a.Code),
+			Exit:       exitToAPI(a.Exit),
+			Pool:       a.Pool,
+			Kind:       a.Kind,
+			MaxRuntime: formatDuration(a.TimeLimit),
+		})
+	}
+	return out
 }
 
 // utilisationSince is never before the task's start, although its first sample covers a whole scan interval.

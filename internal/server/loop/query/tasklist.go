@@ -33,6 +33,8 @@ type TaskFilter struct {
 	Everyone bool      `query:"everyone" doc:"Also other tenants' unfinished tasks, redacted. Only for users of the server's machine, unless queue.private is set"`
 	Brief    bool      `query:"brief" doc:"Omit start estimates and the reasons why tasks do not fit, which are costly"`
 	OwnFilter
+
+	NamePartition func(*apitype.Task) // set by the API; it needs the labels, which a redacted task lacks
 }
 
 // OwnFilter selects the caller's own tasks among those of a tenant.
@@ -52,9 +54,12 @@ func (r Reader) Tasks(scope Scope, f TaskFilter, cursor uint64, limit int) []api
 	if !f.Brief {
 		r.addForecasts(scope, tasks[:min(len(tasks), limit)])
 	}
-	for i, t := range tasks {
-		if !scope.Includes(t.Tenant) {
-			tasks[i] = redacted(t)
+	for i := range tasks {
+		if f.NamePartition != nil {
+			f.NamePartition(&tasks[i])
+		}
+		if !scope.Includes(tasks[i].Tenant) {
+			tasks[i] = redacted(tasks[i])
 		}
 	}
 	return tasks
@@ -146,6 +151,8 @@ func redacted(t apitype.Task) apitype.Task {
 		Gang:              t.Gang,
 		Kind:              t.Kind,
 		Kinds:             t.Kinds,
+		Partition:         t.Partition,
+		AwaitsMaintenance: t.AwaitsMaintenance,
 		CPUs:              t.CPUs,
 		MemoryMiB:         t.MemoryMiB,
 		State:             t.State,
