@@ -135,6 +135,24 @@ func BenchmarkTenants(b *testing.B) {
 	}
 }
 
+// BenchmarkLimits is BenchmarkTenants' next under quota limits. Most tenants are at a tight limit, and none reaches a loose one.
+func BenchmarkLimits(b *testing.B) {
+	for _, n := range []int{100, 1_000} {
+		for _, c := range []struct {
+			name string
+			gpus float64 // the sum of all limits
+		}{{"none", 0}, {"tenants/loose", 9_000}, {"tenants/tight", 1_000}} {
+			b.Run(fmt.Sprint("tenants=", n, "/limits=", c.name), func(b *testing.B) {
+				w := newTenantsWorld(1_000, 1, n)
+				for i := range n {
+					w.step(SetTenant{work.Tenant{Name: fmt.Sprint("t", i), LimitGPUs: c.gpus / float64(n)}})
+				}
+				benchFinish(b, w, 1000)
+			})
+		}
+	}
+}
+
 func benchSubmit(b *testing.B, w *benchWorld) {
 	const batch = 1000
 	var waiting []work.TaskID

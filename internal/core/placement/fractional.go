@@ -1,6 +1,8 @@
 package placement
 
 import (
+	"slices"
+
 	"github.com/gpupool/gpupool/internal/core/gpu"
 	"github.com/gpupool/gpupool/internal/core/work"
 )
@@ -114,6 +116,25 @@ func (s *search) scanShared(mi *modelIndex, fit work.Fit, key string) {
 	for freeMilli := shares.freeMilli.next(minFree); freeMilli >= 0; freeMilli = shares.freeMilli.next(freeMilli + 1) {
 		o := s.fractionOption(mi, fit, gpuState{mode: gpu.ModeShared, unallocatedMilli: freeMilli}, 0 /* hostFreeGPUs */)
 		s.scanBucket(shares.buckets[freeMilli], &o, fits)
+	}
+}
+
+// MayHaveRoom is false only if no search would put a member of a query on a GPU, because of what that GPU holds.
+func (c *Cluster) MayHaveRoom(n int, q *Query) bool {
+	switch g := c.GPUs[n]; {
+	case g.IsUnallocated():
+		return true
+	case !q.Request.IsFractional():
+		return false
+	case g.Mode != gpu.ModeShared:
+		return true
+	case !c.CanShare(g, q):
+		return false
+	default:
+		mi := c.Hosts[g.Host].pool.byModel[c.ModelOf(n)]
+		return slices.ContainsFunc(q.Request.FractionalFits(mi.geo.Model), func(fit work.Fit) bool {
+			return fit.Profile < 0 && mi.shareFits(g, fit, c.MaxSharers)
+		})
 	}
 }
 

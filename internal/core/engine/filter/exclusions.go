@@ -19,7 +19,7 @@ type Exclusion struct {
 func (pl *Placer) Exclusions(t *state.Task) [5]Exclusion {
 	var overLimit []int
 	if !t.IsParked() {
-		overLimit, _ = pl.overLimitGPUs(t)
+		overLimit = pl.overcharge(t).ForbiddenGPUs()
 	} else if p := t.CurrentLease.Parts[0]; pl.needsOriginalGPUs(t) {
 		overLimit = slices.DeleteFunc(slices.Clone(pl.HostAt(p.Host).GPUs), p.HeldBeforeParking)
 	}
@@ -100,6 +100,5 @@ func (pl *Placer) needsOriginalGPUs(t *state.Task) bool {
 	original := t.CurrentLease.Parts[0].OriginalParts()
 	// Drop the task's claim on its old GPUs until this returns, and check whether as many new ones fit the limit.
 	defer pl.Quota.ChargeWithUndo(t.Tenant(), state.GPUsOnly(original), -1)()
-	_, reason := pl.Quota.OverLimitGPUs(t.Tenant(), original[0].Milli())
-	return reason.Code != ""
+	return pl.Quota.Overcharge(t.Tenant(), original[0].Milli()).Reason.Code != ""
 }

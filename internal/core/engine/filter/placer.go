@@ -217,9 +217,9 @@ func (pl *Placer) findElsewhere(t *state.Task, q placement.Query, named []string
 // Find searches for capacity that t may use. Listing and hiding the other GPUs costs far more than a search, so it first
 // asks whether t fits anywhere. On a full pool it does not.
 func (pl *Placer) Find(t *state.Task, q placement.Query) []work.Part {
-	hasClaims := len(pl.Bookings.All()) > 0 || len(pl.Leases.ParkedTasksByGPU) > 0 || t.Pool.Floor != nil
+	mayHideGPUs := len(pl.Bookings.All()) > 0 || len(pl.Leases.ParkedTasksByGPU) > 0 || t.Pool.Floor != nil || pl.Quota.HasLimits(q.Tenant)
 	isGreedy := q.Request.IsFractional() && q.Request.MemberCount() > 1 // That search may succeed on fewer GPUs, and fail on all.
-	if hasClaims && !isGreedy && pl.Cluster.Find(q) == nil && pl.findBooked(t, q) == nil {
+	if mayHideGPUs && !isGreedy && pl.Cluster.Find(q) == nil && pl.findBooked(t, q) == nil {
 		return nil
 	}
 	return pl.FindAllowed(t, q)

@@ -88,21 +88,23 @@ func (pl *Placer) whyOverQuota(t *state.Task) work.Reason {
 	}
 
 	// If the limit rules out some GPUs, it blocks the task unless the task fits on the others.
-	if forbidden, reason := pl.overLimitGPUs(t); len(forbidden) > 0 && pl.Find(t, pl.Query(t)) == nil {
-		return reason
+	if over := pl.overcharge(t); over.ForbidsAny() {
+		if q := pl.Query(t); !over.MayLeaveRoom(&q) || pl.Find(t, q) == nil {
+			return over.Reason
+		}
 	}
 	return pl.Quota.WhyStrandsGPUs(t.Tenant(), pl.Quota.Charged(t.Tenant()), pl.Quota.Demand(t.Pool.Name, need))
 }
 
-// overLimitGPUs lists the GPUs on which t would take its tenant over its quota limit. That matters only if the tenant
+// overcharge tells on which GPUs t would take its tenant over its quota limit. That matters only if the tenant
 // is charged for more than it holds, as for parked tasks; otherwise the other checks suffice.
-func (pl *Placer) overLimitGPUs(t *state.Task) ([]int, work.Reason) {
+func (pl *Placer) overcharge(t *state.Task) quota.Overcharge {
 	// For example, a tenant with 2 GPUs in use and 1 lent by a parked task holds 2000 thousandths of a GPU, but is
 	// charged for 3000.
 	if name := t.Tenant(); pl.Quota.HasLimits(name) && pl.Quota.Charged(name).BlockedOrLentMilli > pl.Quota.Usage(name).Milli {
-		return pl.Quota.OverLimitGPUs(name, pl.MinMilli(t))
+		return pl.Quota.Overcharge(name, pl.MinMilli(t))
 	}
-	return nil, work.Reason{}
+	return quota.Overcharge{}
 }
 
 // WhyPlacementForbidden explains which quota limit or guarantee would be violated by allocating parts to t.

@@ -150,61 +150,10 @@ func (q *Ledger) WhyPartsOverLimit(tenant string, parts []work.Part) work.Reason
 	// The checks above cover what the tenant holds. Check its charge too, if the parts have raised the charge and it now
 	// exceeds what the tenant holds. The parts are already counted, so nothing is added.
 	if after := q.Charged(tenant).BlockedOrLentMilli; reason.Code == "" && after > max(before, q.Usage(tenant).Milli) {
-		_, reason = q.OverLimitGPUs(tenant, 0 /* milli */)
+		reason = q.Overcharge(tenant, 0 /* milli */).Reason
 	}
 	return reason
 }
-
-// OverLimitGPUs lists the GPUs on which adding milli would take a tenant's charge over a limit, and the reason. GPUs
-// that are already charged in full remain available. It scans all GPUs for each limit.
-func (q *Ledger) OverLimitGPUs(tenant string, milli int) (forbidden []int, reason work.Reason) {
-	check := func(model string, limit float64) {
-		var notFullyCharged []int
-		charged := 0 // the tenant's charge on the GPUs of this model
-		for _, g := range q.cluster.GPUs {
-			if model != "" && !work.IsKind(model, g.Model) || g.Removed() {
-				continue
-			}
-			use := q.useOf(tenant, g.Number)
-			// A GPU counts whole if the tenant may reclaim it, as when its parked task has lent it, or if the tenant
-			// has a share of it that keeps other tenants off.
-			if use.claims > 0 || (use.shares > 0 && !q.cluster.AllowsCrossTenantSharing(q.cluster.Hosts[g.Host].Pool)) {
-				charged += 1000
-			} else {
-				charged += use.milli
-				notFullyCharged = append(notFullyCharged, g.Number)
-			}
-		}
-
-		// If milli is 0, only the current charge is checked, against the limit rounded up to whole GPUs. Without
-		// rounding, a tenant with a limit of 0.5 could never have a share that is charged as a whole GPU.
-		limitMilli := int(limit * 1000)
-		if charged+milli > Allowance(limitMilli) && (milli > 0 || charged > roundUp(limitMilli)) {
-			forbidden = append(forbidden, notFullyCharged...)
-			reason = work.WaitLimit.Reasonf("with this task, tenant %s would keep %g GPUs or more from others, "+
-				"and its quota limit is %g; a GPU counts whole if it is shared without MIG, or lent by a parked task",
-				tenant, gpus(charged+milli), shown(limit))
-		}
-	}
-	limits := q.tenants[tenant]
-	for _, model := range slices.Sorted(maps.Keys(limits.LimitModels)) {
-		check(model, limits.LimitModels[model])
-	}
-	if limits.LimitGPUs > 0 {
-		check("", limits.LimitGPUs) // all models together
-	}
-	return forbidden, reason
-}
-
-func (q *Ledger) useOf(tenant string, gpu int) gpuUse {
-	if h := q.usage[tenant].pools[q.cluster.Hosts[q.cluster.GPUs[gpu].Host].Pool]; h != nil {
-		return h.gpus[gpu]
-	}
-	return gpuUse{}
-}
-
-// HeldOn is how much of a GPU an active tenant holds.
-func (q *Ledger) HeldOn(tenant string, gpu int) int { return q.useOf(tenant, gpu).milli }
 
 // WhyStrandsGPUs blocks a GPU task if its tenant would then hold the CPU or memory that goes with more GPUs than its
 // quota limit, leaving those GPUs unusable. An explicit limit on CPUs or memory replaces this rule.
