@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"iter"
 	"net/url"
+	"strings"
 
 	"github.com/gpupool/gpupool/client/apitype"
 )
@@ -116,20 +117,30 @@ func (c *Client) Tenants(ctx context.Context) ([]apitype.Tenant, error) {
 	return All(list[apitype.Tenant](ctx, c, "/v1/tenants", nil))
 }
 
-// Tenant returns a tenant's quotas and usage.
+// Teams lists the teams that the caller may see, by name. A tenant sees only its own.
+func (c *Client) Teams(ctx context.Context) ([]apitype.Tenant, error) {
+	return All(list[apitype.Tenant](ctx, c, "/v1/teams", nil))
+}
+
+// Tenant returns the quotas and usage of a tenant, or of a team if the name has [apitype.TeamPrefix].
 func (c *Client) Tenant(ctx context.Context, name string) (apitype.Tenant, error) {
 	return fetch[apitype.Tenant](ctx, c, get(tenantPath(name)))
 }
 
-func tenantPath(name string) string { return "/v1/tenants/" + url.PathEscape(name) }
+func tenantPath(name string) string {
+	if team, isTeam := strings.CutPrefix(name, apitype.TeamPrefix); isTeam && team != "" {
+		return "/v1/teams/" + url.PathEscape(team)
+	}
+	return "/v1/tenants/" + url.PathEscape(name)
+}
 
-// PutTenant creates a tenant or replaces its quotas. Its tokens stay valid. It requires the admin
+// PutTenant creates a tenant or a team, or replaces its quotas. A tenant's tokens stay valid. It requires the admin
 // role.
 func (c *Client) PutTenant(ctx context.Context, name string, spec apitype.TenantSpec) (apitype.Tenant, error) {
 	return fetch[apitype.Tenant](ctx, c, put(tenantPath(name), spec))
 }
 
-// DeleteTenant removes a tenant, which must have no unfinished tasks. It requires the admin role.
+// DeleteTenant removes a tenant, which must have no unfinished tasks, or a team, whose members stay. It requires the admin role.
 func (c *Client) DeleteTenant(ctx context.Context, name string) error {
 	return c.do(ctx, del(tenantPath(name)), nil)
 }

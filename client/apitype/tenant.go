@@ -1,6 +1,11 @@
 package apitype
 
-// TenantSpec is the request to set a tenant's quotas and fair-share weight.
+import "time"
+
+// TeamPrefix begins the name of a team wherever a tenant could be meant too, as in team/vision. No tenant's name has a slash.
+const TeamPrefix = "team/"
+
+// TenantSpec is the request to set a tenant's or a team's quotas and fair-share weight.
 type TenantSpec struct {
 	LimitGPUs  float64 `json:"limit_gpus,omitempty" minimum:"0" doc:"Quota limit: most GPUs held at once; 0 = no limit"`
 	Guarantee  float64 `json:"guarantee_gpus,omitempty" minimum:"0" doc:"Guaranteed quota in GPUs: lent to others while unused, and reclaimed by preemption"`
@@ -12,7 +17,11 @@ type TenantSpec struct {
 
 	Limits *Resources `json:"limits,omitempty" doc:"Quota limits on other resources. A value of 0 means no limit, except for a GPU model, where it forbids that model. If absent, the current limits are kept"`
 
-	Default bool `json:"default,omitempty" doc:"Drop an existing tenant's own quotas and weight, so that it follows the defaults; no other field may be set"`
+	Team   *string    `json:"team,omitempty" maxLength:"128" doc:"The team that a tenant joins, such as vision; empty for none. If absent, its team is kept"`
+	Until  *time.Time `json:"until,omitempty" doc:"When the changed settings return to what they were. Such a change also applies to an entry of the configuration file, and its end stops no task"`
+	Fields string     `json:"fields,omitempty" maxLength:"256" example:"limit_gpus,weight" doc:"The only settings to change, separated by commas: limit_gpus, guarantee_gpus, max_waiting, max_running, weight, gpu_models, cpus, memory_mib or team. Default: those that differ from the settings in force"`
+
+	Default bool `json:"default,omitempty" doc:"End all temporary settings, and drop the quotas and weight that were set through the API, so that a tenant follows the defaults; no other field may be set"`
 }
 
 // Resources are the amounts that a tenant's quota can limit, besides its total of GPUs.
@@ -22,7 +31,7 @@ type Resources struct {
 	MemoryMiB int64              `json:"memory_mib,omitempty" minimum:"0" doc:"Host memory"`
 }
 
-// Tenant is a tenant's quotas and usage.
+// Tenant is the quotas in force and the usage of a tenant, or of a team, whose name has [TeamPrefix].
 type Tenant struct {
 	Name       string  `json:"name"`
 	LimitGPUs  float64 `json:"limit_gpus" doc:"Quota limit in GPUs; 0 = no limit"`
@@ -49,6 +58,12 @@ type Tenant struct {
 	NamesakeProblem string `json:"namesake_problem,omitempty" doc:"Why the Unix user or group of its name is refused, and the remedy; only for callers who see all tenants"`
 
 	SharedAccount string `json:"shared_account,omitempty" doc:"process.default_user, if its tasks share that user with other tenants'; only for callers who see all tenants"`
+
+	Team        string `json:"team,omitempty" doc:"The tenant's team, such as vision. The team's limits hold for it too, and the team has its guaranteed quota"`
+	TeamProblem string `json:"team_problem,omitempty" doc:"Why it is not in the team that the configuration has for it, and the remedy; only for callers who see all tenants"`
+
+	Until *time.Time  `json:"until,omitempty" doc:"When the next of its temporary settings ends"`
+	Then  *TenantSpec `json:"then,omitempty" doc:"Its settings from that time on. They have an until of their own if others end later"`
 
 	ReducedGuarantee *float64 `json:"reduced_guarantee_gpus,omitempty" doc:"The guaranteed quota in force, if it is less than guarantee_gpus because all guarantees together exceed the GPUs in service"`
 }

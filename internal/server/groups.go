@@ -43,8 +43,8 @@ func (g *groupLookups) setPools(pools []work.Pool) {
 	}
 }
 
-// namedIn lists the groups that the pools or a file's tenants name, even in a refused entry.
-func (g *groupLookups) namedIn(c *config.Config) (names []string) {
+// namedIn lists the groups that the pools, a file's tenants or the teams name, even in a refused entry.
+func (g *groupLookups) namedIn(c *config.Config, storedTeams map[string]work.Tenant) (names []string) {
 	add := func(name string) {
 		if work.IsGroup(name) && !slices.Contains(names, name) {
 			names = append(names, name)
@@ -60,6 +60,11 @@ func (g *groupLookups) namedIn(c *config.Config) (names []string) {
 	}
 	for _, r := range c.Refused {
 		add(r.Name)
+	}
+	for _, team := range slices.AppendSeq(c.WorkTeams(), maps.Values(storedTeams)) {
+		for _, member := range team.Members {
+			add(member)
+		}
 	}
 	slices.Sort(names)
 	return names
@@ -111,7 +116,7 @@ func (g *groupLookups) isNewProblem(tenant, problem string) bool {
 // because a group's limits would not apply to it.
 func (s *Server) requireGroups(ctx context.Context, l *loop.Loop, name string) error {
 	s.refreshGroups(ctx, l, name)
-	if t, ok := tenantToLookUp(l, name); ok && len(t.CheckedGroups) == 0 && len(s.groups.namedIn(s.latestConfig())) > 0 {
+	if t, ok := tenantToLookUp(l, name); ok && len(t.CheckedGroups) == 0 && len(s.groups.namedIn(s.latestConfig(), l.Auth().Teams)) > 0 {
 		return work.Unavailablef("the limits of tenant %s depend on its Unix groups, which could not be looked up yet: "+
 			"try again, or ask an admin to check the user database (id %[1]s)", name)
 	}
@@ -127,7 +132,7 @@ func tenantToLookUp(l *loop.Loop, name string) (work.Tenant, bool) {
 // the answer. A late one is still applied.
 func (s *Server) refreshGroups(ctx context.Context, l *loop.Loop, name string) (answered bool) {
 	t, ok := tenantToLookUp(l, name)
-	named := s.groups.namedIn(s.latestConfig())
+	named := s.groups.namedIn(s.latestConfig(), l.Auth().Teams)
 	if !ok || len(named)+len(t.CheckedGroups)+len(t.Groups) == 0 {
 		return true
 	}

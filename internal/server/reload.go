@@ -16,7 +16,7 @@ import (
 	"github.com/gpupool/gpupool/internal/server/serving"
 )
 
-// Reload reads the configuration file with load, and applies its tenants and models. If that fails, both are unchanged.
+// Reload reads the configuration file with load, and applies its tenants, teams and models. If that fails, all are unchanged.
 // A follower stores them, and applies them when it becomes the leader. The outcome goes to the log and the metrics.
 func (s *Server) Reload(ctx context.Context, load func() (config.Config, error)) {
 	c, err := load()
@@ -28,7 +28,7 @@ func (s *Server) Reload(ctx context.Context, load func() (config.Config, error))
 		s.metrics.SetReloadSuccessful(false)
 		return
 	}
-	s.reportConfig(c)
+	s.reportConfig(*s.latestConfig())
 }
 
 func (s *Server) apply(ctx context.Context, c config.Config) error {
@@ -44,7 +44,7 @@ func (s *Server) apply(ctx context.Context, c config.Config) error {
 		return err
 	}
 	s.refreshAllGroups(ctx, models.Loop) // A new member whose own entry goes must not be without a limit for one step.
-	old := s.reloaded.Swap(&c)
+	old := s.reloaded.Swap(new(c.RefuseTeams(models.Loop.WhyCannotBeListed)))
 	if err := s.configureTenants(ctx, models.Loop); err != nil && !models.Loop.IsFollower() {
 		s.reloaded.Store(old)
 		_, _, rollbackErr := models.Reload(ctx, oldModels)
@@ -55,7 +55,7 @@ func (s *Server) apply(ctx context.Context, c config.Config) error {
 	return nil
 }
 
-// latestConfig returns the configuration that was last loaded. Only its tenants and models are in force.
+// latestConfig returns the configuration that was last loaded. Only its tenants, teams and models are in force.
 func (s *Server) latestConfig() *config.Config {
 	if c := s.reloaded.Load(); c != nil {
 		return c
@@ -65,9 +65,7 @@ func (s *Server) latestConfig() *config.Config {
 
 // reportConfig says what a file that was loaded declares in vain.
 func (s *Server) reportConfig(c config.Config) {
-	for _, r := range c.Refused {
-		s.opts.Log.Error("an entry of the configuration is refused; what it names stays as it was", "err", r.Err)
-	}
+	s.logRefusals(c.Refused)
 	keys := s.opts.File.NeedsRestart(c)
 	if len(keys) > 0 {
 		s.opts.Log.Warn("these changes to the configuration take effect only at the next restart", "keys", strings.Join(keys, ", "))
@@ -78,8 +76,9 @@ func (s *Server) reportConfig(c config.Config) {
 
 // configureTenants applies the tenants of the most recently loaded configuration file.
 func (s *Server) configureTenants(ctx context.Context, l *loop.Loop) error {
+	s.refuseStoredGuarantees(l)
 	tenants := s.latestConfig().WorkTenants()
-	for _, warning := range api.QuotaWarnings(l, tenants) {
+	for _, warning := range api.QuotaWarnings(l, slices.Concat(s.latestConfig().WorkTeams(), tenants)) {
 		s.opts.Log.Warn(warning)
 	}
 	for _, t := range tenants {
@@ -109,12 +108,31 @@ func (s *Server) configureTenants(ctx context.Context, l *loop.Loop) error {
 	return nil
 }
 
+// refuseStoredGuarantees refuses the teams that list a tenant whose guarantee was set through the API. A reload has done so
+// already, but a server that starts has read its file before its journal.
+func (s *Server) refuseStoredGuarantees(l *loop.Loop) {
+	loaded, before := s.reloaded.Load(), s.latestConfig()
+	c := before.RefuseTeams(l.WhyCannotBeListed)
+	if len(c.Refused) > len(before.Refused) && s.reloaded.CompareAndSwap(loaded, &c) {
+		s.logRefusals(c.Refused[len(before.Refused):])
+		s.metrics.SetReloadSuccessful(false)
+	}
+}
+
+func (s *Server) logRefusals(refused config.Refusals) {
+	for _, r := range refused {
+		s.opts.Log.Error("an entry of the configuration is refused; what it names stays as it was", "err", r.Err)
+	}
+}
+
 func (s *Server) tenantsOfFile() engine.TenantFile {
 	c := s.latestConfig()
 	return engine.TenantFile{
 		Tenants:       c.WorkTenants(),
 		UserLimitGPUs: s.opts.Config.Auth.Users.LimitGPUs,
 		Refused:       slices.Sorted(maps.Keys(c.Refused.In("tenants"))),
+		Teams:         c.WorkTeams(),
+		RefusedTeams:  slices.Sorted(maps.Keys(c.Refused.In("teams"))),
 	}
 }
 

@@ -3,6 +3,7 @@
 package access
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -38,7 +39,7 @@ func (a *app) tenantsCmd() *cobra.Command {
 	c.AddCommand(
 		a.tenantCreateOrSetCmd("create", "Create a tenant and its first token", true),
 		a.tenantCreateOrSetCmd("set", "Change a tenant's quotas or fair-share weight", false),
-		a.RemoveNamed("tenant", "TENANT", "Remove a tenant that has no unfinished tasks", (*client.Client).DeleteTenant))
+		a.RemoveNamed("tenant", "TENANT", "Remove a tenant that has no unfinished tasks, or a team as team/TEAM", (*client.Client).DeleteTenant))
 	return c
 }
 
@@ -60,6 +61,8 @@ func (a *app) tenantTable(w io.Writer, tenants []apitype.Tenant, _ bool) {
 	if slices.ContainsFunc(tenants, func(t apitype.Tenant) bool { return t.Limits != nil }) {
 		head = append(head, "OTHER LIMITS")
 	}
+	showsTeams := slices.ContainsFunc(tenants, func(t apitype.Tenant) bool { return work.IsTeam(t.Name) })
+	hasTeamColumn := !showsTeams && slices.ContainsFunc(tenants, func(t apitype.Tenant) bool { return t.Team != "" })
 	var rows [][]string
 	var reduced []string
 	for _, t := range tenants {
@@ -72,15 +75,40 @@ func (a *app) tenantTable(w io.Writer, tenants []apitype.Tenant, _ bool) {
 			guarantee = *t.ReducedGuarantee
 			reduced = append(reduced, fmt.Sprintf("%s from %s to %s", t.Name, format.Count(t.Guarantee), format.Count(guarantee)))
 		}
+		name, guaranteed, tokens := t.Name, format.Count(guarantee), fmt.Sprint(t.Tokens)
+		switch {
+		case work.IsTeam(t.Name):
+			tokens = "-"
+		case t.Team != "" && showsTeams:
+			name, guaranteed = "  "+name, "-"
+		}
 		// Slicing to len(head) drops the last cell if there is no column OTHER LIMITS.
-		rows = append(rows, []string{t.Name, format.Count(t.HeldGPUs), limit, format.Count(guarantee), format.Count(t.Weight),
-			format.OutOf(t.Running, t.MaxRunning), format.OutOf(t.Waiting, t.MaxWaiting), fmt.Sprint(t.Tokens), resourceLimits(t)}[:len(head)])
+		row := []string{name, format.Count(t.HeldGPUs), limit, guaranteed, format.Count(t.Weight),
+			format.OutOf(t.Running, t.MaxRunning), format.OutOf(t.Waiting, t.MaxWaiting), tokens, resourceLimits(t)}[:len(head)]
+		if hasTeamColumn {
+			row = append(row, cmp.Or(t.Team, "-"))
+		}
+		rows = append(rows, row)
+	}
+	if hasTeamColumn {
+		head = append(head, "TEAM")
 	}
 	format.Table(w, head, rows)
 	if len(reduced) > 0 {
 		fmt.Fprintf(w, "\nguarantees are reduced to fit the GPUs in service: %s\n", strings.Join(reduced, ", "))
 	}
+	printTenantNotes(w, tenants)
+}
+
+// printTenantNotes says what a table of quotas cannot.
+func printTenantNotes(w io.Writer, tenants []apitype.Tenant) {
 	for _, t := range tenants {
+		if t.Until != nil {
+			fmt.Fprintf(w, "\n%s has a temporary quota%s\n", t.Name, format.Printable(temporaryClause(t)))
+		}
+		if t.TeamProblem != "" {
+			fmt.Fprintf(w, "\n%s\n", format.Printable(t.TeamProblem))
+		}
 		if t.Problem != "" {
 			fmt.Fprintf(w, "\n%s keeps its earlier quotas, because its entry was refused: %s\n", t.Name, format.Printable(t.Problem))
 		}
@@ -122,6 +150,8 @@ func (a *app) tenantCreateOrSetCmd(name, short string, create bool) *cobra.Comma
 			exists := err == nil
 			isBuiltIn := args[0] == work.ModelsTenant
 			switch {
+			case work.IsTeam(args[0]):
+				return cmdenv.Usagef("expected a tenant, got a team, which has no tokens: use gpupool quota set %s", args[0])
 			case err != nil && !cmdenv.IsNotFound(err):
 				return err
 			case exists && create && isBuiltIn:

@@ -97,6 +97,8 @@ type (
 	Suspended               = state.Suspended
 	Suspending              = state.Suspending
 	TasksPurged             = state.TasksPurged
+	TeamRemoved             = state.TeamRemoved
+	TeamSet                 = state.TeamSet
 	TenantRemoved           = state.TenantRemoved
 	TenantSet               = state.TenantSet
 	TerminalAttached        = state.TerminalAttached

@@ -7,6 +7,7 @@ import (
 	"math"
 	"slices"
 
+	"github.com/gpupool/gpupool/internal/core/engine/calendar"
 	"github.com/gpupool/gpupool/internal/core/engine/preempt"
 	"github.com/gpupool/gpupool/internal/core/engine/state"
 	"github.com/gpupool/gpupool/internal/core/engine/timer"
@@ -131,14 +132,36 @@ func (h *HistoryChecker) checkFact(now work.Time, f Fact) error {
 	return nil
 }
 
-// checkQuotaLimit verifies that a placement keeps its tenant within its GPU, CPU, memory and per-model limits. It reads
+// checkQuotaLimit verifies that a placement keeps its tenant and team within their GPU, CPU, memory and per-model limits. It reads
 // the limits itself, so that it does not share a mistake with package quota. Seven sevenths are 1001 thousandths.
-func (h *HistoryChecker) checkQuotaLimit(f Placed) error {
+func (h *HistoryChecker) checkQuotaLimit(f Placed) (err error) {
+	for _, limits := range h.limitsFor(f) {
+		err = cmp.Or(err, h.checkLimitsOf(limits, f))
+	}
+	return err
+}
+
+// limitsFor returns the settings in force of a placement's tenant, and those of its team, unless the tenant has booked its GPUs.
+func (h *HistoryChecker) limitsFor(f Placed) (all []work.Tenant) {
 	e := h.replica
 	tenant := e.quota.Tenant(e.env.Tasks[f.Task].Tenant())
 	if tenant == nil {
 		return nil
 	}
+	isUnbooked := func(g int) bool {
+		return !slices.ContainsFunc(e.bookings.All(), func(b *calendar.Entry) bool {
+			return b.Tenant == tenant.Name && !b.All && b.From <= e.env.Now && slices.Contains(b.GPUs, g)
+		})
+	}
+	all = append(all, tenant.InForce())
+	if team := all[0].Team; team != "" && (len(state.GPUsOf(f.Parts)) == 0 || state.AnyGPU(f.Parts, isUnbooked)) {
+		all = append(all, e.quota.Entry(work.TeamPrefix+team).InForce())
+	}
+	return all
+}
+
+func (h *HistoryChecker) checkLimitsOf(tenant work.Tenant, f Placed) error {
+	e := h.replica
 	use := e.quota.Usage(tenant.Name)
 	if milli := use.Milli + work.TotalMilli(f.Parts); milli > use.Milli && tenant.LimitGPUs > 0 && float64(milli) > math.Ceil(tenant.LimitGPUs*1001) {
 		return fmt.Errorf("tenant %s now holds %d thousandths, its limit is %g GPUs", tenant.Name, milli, tenant.LimitGPUs)
@@ -180,11 +203,11 @@ func (h *HistoryChecker) checkEligible(f Placed) error {
 	if t.Gated() {
 		return fmt.Errorf("task %d is placed while it is held, or before its dependencies have ended", t.ID)
 	}
-	if tenant := h.replica.quota.Tenant(t.Tenant()); tenant != nil &&
-		f.ResumedFromEpoch == 0 && // A woken task already counts as running.
-		tenant.MaxRunning > 0 && h.replica.quota.Usage(tenant.Name).Running >= tenant.MaxRunning {
-		return fmt.Errorf("tenant %s has %d running tasks before one more is placed, and a limit of %d",
-			tenant.Name, h.replica.quota.Usage(tenant.Name).Running, tenant.MaxRunning)
+	for _, tenant := range h.limitsFor(f) {
+		running := h.replica.quota.Usage(tenant.Name).Running
+		if f.ResumedFromEpoch == 0 && tenant.MaxRunning > 0 && running >= tenant.MaxRunning { // A woken task already counts as running.
+			return fmt.Errorf("tenant %s has %d running tasks before one more is placed, and a limit of %d", tenant.Name, running, tenant.MaxRunning)
+		}
 	}
 	return nil
 }

@@ -27,7 +27,12 @@ type SetClock struct {
 }
 
 // apply follows setClock and the timers.
-func (ev SetClock) apply(e *Engine) { e.bookingPolicy.RestoreMissed() }
+func (ev SetClock) apply(e *Engine) {
+	e.bookingPolicy.RestoreMissed()
+	if e.quota.HasMissedOverrideAfter(e.env.Now) {
+		e.reviewOverrides()
+	}
+}
 
 // Clock returns what is stored about the wall clock.
 func (e *Engine) Clock() Clock { return e.env.Clock }
@@ -44,7 +49,7 @@ func (e *Engine) setClock(now work.Time, ev SetClock) {
 func (e *Engine) applyClockSet(f ClockSet) {
 	e.stores.ApplyClockSet(f)
 	e.ttl.Shift(f.Step)
-	work.Shift(f.Step, &e.claims.NextEnd)
+	work.Shift(f.Step, &e.claims.NextEnd, &e.scheduler.NextKeptLimitReview)
 	e.taskControl.Postponed = control.PostponedPurge{}
 }
 

@@ -62,7 +62,7 @@ func (e *Engine) GPUs() []*placement.GPU { return e.env.Cluster.GPUs }
 // Cluster gives read access to placement.
 func (e *Engine) Cluster() *placement.Cluster { return e.env.Cluster }
 
-// Tenants lists all tenants by name.
+// Tenants lists all tenants by name, as they were set; see work.Tenant.InForce.
 func (e *Engine) Tenants() []work.Tenant { return e.quota.Tenants() }
 
 // Tenant returns a tenant by name.
@@ -73,7 +73,7 @@ func (e *Engine) Tenant(name string) (work.Tenant, bool) {
 	return work.Tenant{}, false
 }
 
-// Usage is what a tenant uses in all pools.
+// Usage is what a tenant or a team uses in all pools.
 func (e *Engine) Usage(tenant string) quota.Usage { return e.quota.Usage(tenant) }
 
 // HasGuaranteeFor reports whether a tenant's guaranteed quota has room for some more thousandths of GPUs.

@@ -50,6 +50,7 @@ func (e *Engine) smallState() state.SmallState {
 		Clock:     e.env.Clock,
 		LastID:    e.taskStore.LastID,
 		Tenants:   e.quota.Tenants(),
+		Teams:     e.quota.Teams(),
 		Defaults:  e.quota.Defaults(),
 		Accounts:  e.quota.Snapshot(),
 		Devices:   e.inventory.SnapshotDevices(),
@@ -119,6 +120,9 @@ func restore(cfg Config, s state.Snapshot) (e *Engine, err error) {
 	e.bookings.Restore(s.Entries)
 	for i, d := range s.Demand {
 		e.env.Cluster.SetDemand(s.Pools[i].Name, d)
+	}
+	for _, t := range s.Teams {
+		e.record(TeamSet{Team: t})
 	}
 	for _, t := range s.Tenants {
 		e.record(TenantSet{Tenant: t})

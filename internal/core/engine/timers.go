@@ -62,6 +62,10 @@ func (e *Engine) isCurrent(t timer.Timer) bool {
 		return b != nil && b.ReviewAt == t.At
 	case timer.ClaimEnd:
 		return t.At == e.claims.NextEnd
+	case timer.OverrideEnd:
+		return e.quota.HasOverrideEndingAt(t.At)
+	case timer.KeptLimitReview:
+		return t.At == e.scheduler.NextKeptLimitReview
 	case timer.RecoveryGraceEnd:
 		return t.At == e.env.RecoveryGraceEnd
 	case timer.TTLStopwatches:
@@ -130,8 +134,10 @@ func (e *Engine) fire(t timer.Timer) {
 		e.taskControl.WarnOfTimeLimit(task)
 	case timer.ReservationReview, timer.Backoff, timer.Preempt:
 		e.pools.RequestPass(task.Pool)
-	case timer.ClaimEnd:
+	case timer.ClaimEnd, timer.KeptLimitReview:
 		e.pools.RequestPassInAllPools()
+	case timer.OverrideEnd:
+		e.reviewOverrides()
 	case timer.Idle:
 		e.idle.HandleIdle(task)
 	case timer.Resize:

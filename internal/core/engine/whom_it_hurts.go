@@ -41,6 +41,17 @@ func (ev AdminChange) apply(e *Engine) {
 	if ev.Change.apply(e); e.step.Out.Err != nil {
 		return
 	}
+	hurt := e.noteNewRisks(before)
+	for _, kind := range slices.Sorted(maps.Keys(hurt)) {
+		e.step.Out.Warnings = append(e.step.Out.Warnings, e.summariseRisk(hurt[kind]))
+	}
+	if e.floorShortfall() > floorLacked {
+		e.step.Out.Warnings = append(e.step.Out.Warnings, e.DescribeFloorAtRisk())
+	}
+}
+
+// noteNewRisks records each risk that a task did not have before, and returns those facts.
+func (e *Engine) noteNewRisks(before map[work.TaskID][]risk) map[state.RiskKind][]PutAtRisk {
 	after, hurt := e.allRisks(), map[state.RiskKind][]PutAtRisk{}
 	for _, id := range slices.Sorted(maps.Keys(after)) {
 		for _, r := range after[id] {
@@ -51,12 +62,7 @@ func (ev AdminChange) apply(e *Engine) {
 			}
 		}
 	}
-	for _, kind := range slices.Sorted(maps.Keys(hurt)) {
-		e.step.Out.Warnings = append(e.step.Out.Warnings, e.summariseRisk(hurt[kind]))
-	}
-	if e.floorShortfall() > floorLacked {
-		e.step.Out.Warnings = append(e.step.Out.Warnings, e.DescribeFloorAtRisk())
-	}
+	return hurt
 }
 
 // summariseRisk counts the tasks that have a new risk of one kind, and names the first few.

@@ -2,7 +2,8 @@ package work
 
 import "strings"
 
-// Tenant is the unit of quota and fair share. A limit of zero means none.
+// Tenant is the unit of trust, and has a quota and a fair share. A limit of zero means none. A team is stored in the same
+// form, under a name with TeamPrefix.
 type Tenant struct {
 	Name          string   `json:"name"`
 	LimitGPUs     float64  `json:"limit_gpus,omitempty"`
@@ -34,6 +35,18 @@ type Tenant struct {
 
 	Namespaces []string     `json:"namespaces,omitempty"` // the Kubernetes namespaces whose pods belong to the tenant
 	Source     TenantSource `json:"source,omitempty"`
+
+	// Team is the team that the configuration or ChosenTeam puts it in, such as "vision". An override may say otherwise.
+	Team string `json:"team,omitempty"`
+	// ChosenTeam is the team that an admin has named for it through the API.
+	ChosenTeam string `json:"chosen_team,omitempty"`
+
+	// Members are the tenants and groups that the configuration lists for a team.
+	Members []string `json:"members,omitempty"`
+	// Position is a team's place in the configuration, from 1. Of two teams that list a user's groups, the first wins.
+	Position int `json:"position,omitempty"`
+
+	Overrides []Override `json:"overrides,omitempty"` // no two have a field in common
 }
 
 // HasNoQuota reports whether nobody has set a quota for the tenant, and it does not follow the defaults either.

@@ -83,6 +83,7 @@ type Config struct {
 	Owners          *owners.Binder             // optional; by default, a tenant is bound only by its user's first request
 	CanRunAsUsers   bool                       // tasks can run as users of this machine
 	PerGPU          work.Request               // default CPU and memory per GPU
+	RefusedTeams    func() map[string]error    // the same for teams, by a name such as team/vision, and by the member that was the cause
 	RefusedTenants  func() map[string]error    // the bad entries of the configuration file, by name; optional
 	UserTenantLimit float64                    // GPU limit of tenants created for local users; 0 is unlimited
 

@@ -24,8 +24,8 @@ func QuotaWarnings(l *loop.Loop, tenants []work.Tenant) (out []string) {
 	for _, t := range tenants {
 		for _, name := range slices.Sorted(maps.Keys(t.LimitModels)) {
 			if name != work.AnyModel && !slices.ContainsFunc(models, func(key string) bool { return work.IsKind(name, key) }) {
-				out = append(out, fmt.Sprintf("tenant %s has a limit on GPU model %q, which no host has; known models: %s",
-					t.Name, name, abbreviate(models)))
+				out = append(out, fmt.Sprintf("%s has a limit on GPU model %q, which no host has; known models: %s",
+					work.DescribeHolder(t.Name), name, abbreviate(models)))
 			}
 		}
 		if t.Name == work.ModelsTenant && len(t.Namespaces) > 0 {
@@ -33,7 +33,7 @@ func QuotaWarnings(l *loop.Loop, tenants []work.Tenant) (out []string) {
 				t.Name, abbreviate(t.Namespaces), work.NamesakeTenant))
 		}
 		isNew := t.Name != work.TenantDefaultsName && work.TenantNamed(t.Name) != work.NamesakeTenant && !slices.Contains(known, t.Name)
-		if isNew && !work.IsGroup(t.Name) && !onKubernetes && !people.Exists(t.Name) {
+		if isNew && !work.IsGroup(t.Name) && !work.IsTeam(t.Name) && !onKubernetes && !people.Exists(t.Name) {
 			out = append(out, fmt.Sprintf("this machine has no user or group named %s, so that tenant's members need single sign-on or a token: "+
 				"gpupool tokens create --tenant %[1]s; known tenants: %s", t.Name, abbreviate(known)))
 		}
@@ -47,14 +47,23 @@ func beyondLimits(l *loop.Loop, tenants []work.Tenant) (out []string) {
 	for _, t := range tenants {
 		byName[t.Name] = t
 	}
-	for _, now := range l.Tenants(query.Scope{All: true}, "") {
+	for _, now := range slices.Concat(l.Teams(query.Scope{All: true}, ""), l.Tenants(query.Scope{All: true}, "")) {
 		t := byName[now.Name]
 		if now.HeldGPUs > gpuLimit(t) || t.MaxRunning > 0 && now.Running > t.MaxRunning {
-			out = append(out, fmt.Sprintf("tenant %s holds %g GPUs in %d tasks, which is above its limit: they keep running, and new tasks wait",
-				now.Name, now.HeldGPUs, now.Running))
+			out = append(out, fmt.Sprintf("%s holds %g GPUs in %d tasks, which is above its limit: they keep running, and new tasks wait",
+				work.DescribeHolder(now.Name), now.HeldGPUs, now.Running))
 		}
 	}
 	return out
+}
+
+// teamBeyondLimit is beyondLimits for the team of a tenant, which may just have joined it.
+func teamBeyondLimit(l *loop.Loop, tenant string) []string {
+	team, exists := l.Auth().Teams[work.TeamPrefix+l.Auth().Tenants[tenant].InForce().Team]
+	if !exists {
+		return nil
+	}
+	return beyondLimits(l, []work.Tenant{team.InForce()})
 }
 
 // gpuLimit is a tenant's limit on GPUs of all models together. It is infinite if there is none.
@@ -73,8 +82,8 @@ func guaranteesBeyondGPUs(l *loop.Loop, tenants []work.Tenant) (out []string) {
 	}
 	for _, t := range tenants {
 		if gpus > 0 && t.GuaranteeGPUs > float64(gpus) {
-			out = append(out, fmt.Sprintf("tenant %s has a guaranteed quota of %g GPUs, but there are only %d: it cannot be met until more are added",
-				t.Name, t.GuaranteeGPUs, gpus))
+			out = append(out, fmt.Sprintf("%s has a guaranteed quota of %g GPUs, but there are only %d: it cannot be met until more are added",
+				work.DescribeHolder(t.Name), t.GuaranteeGPUs, gpus))
 		}
 	}
 	return out

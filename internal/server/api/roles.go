@@ -42,7 +42,7 @@ func roleRuleOf(id string) rule {
 		return rule{minRole: work.RoleInference}
 	case "report", "events", "list-hosts", "list-gpus", "get-gpu", "get-map", "list-pools", "get-slurm-site", "pool-shadow",
 		"list-tasks", "get-task", "explain-task", "task-logs", "attach-task", "list-leases", "get-lease", "list-tenants",
-		"get-tenant", "list-secrets", "list-bookings", "model-requests", "model-activity", "task-overview", "next-gpu", "task-use",
+		"get-tenant", "list-teams", "get-team", "list-secrets", "list-bookings", "model-requests", "model-activity", "task-overview", "next-gpu", "task-use",
 		"rejected-pods", "running-requests", "task-attempts", "booking-outlook", endSessionOp:
 		return rule{minRole: asViewer}
 	case "get-rollout":

@@ -1,10 +1,9 @@
 package api
 
 import (
-	"cmp"
 	"context"
 	"errors"
-	"math"
+	"slices"
 	"strings"
 	"time"
 
@@ -36,12 +35,13 @@ func (s *tenantAPI) routes() {
 		route:   "DELETE /v1/tenants/{name}",
 		summary: "Remove a tenant that has no unfinished tasks",
 	}, s.deleteTenant)
+	s.teamRoutes()
 	s.secretRoutes()
 }
 
 // NamePath names a tenant.
 type NamePath struct {
-	Name string `path:"name" maxLength:"128" doc:"Name of the tenant"`
+	Name string `path:"name" maxLength:"128" doc:"Name of the tenant or team"`
 }
 
 func (s *tenantAPI) listTenants(ctx context.Context, in *NamesQuery) (*response[apitype.Page[apitype.Tenant]], error) {
@@ -89,31 +89,9 @@ func (s *tenantAPI) putTenant(ctx context.Context, in *struct {
 			return nil, err
 		}
 	}
-	b := in.Body
-	t := work.Tenant{
-		Name:          in.Name,
-		LimitGPUs:     b.LimitGPUs,
-		GuaranteeGPUs: b.Guarantee,
-		MaxWaiting:    b.MaxWaiting,
-		MaxRunning:    b.MaxRunning,
-		Weight:        b.Weight,
-		Owner:         old.Owner,
-		ZeroGuarantee: b.Guarantee == 0 && *cmp.Or(b.ZeroGuarantee, &old.ZeroGuarantee),
-	}
-	if b.Limits != nil {
-		t.LimitModels = b.Limits.Models
-		t.LimitCPUMilli = int64(math.Ceil(b.Limits.CPUs * 1000))
-		t.LimitMemMiB = b.Limits.MemoryMiB
-	} else { // A request without limits keeps the current ones.
-		t.LimitModels = old.LimitModels
-		t.LimitCPUMilli = old.LimitCPUMilli
-		t.LimitMemMiB = old.LimitMemMiB
-	}
-	warnings := QuotaWarnings(s.Loop, []work.Tenant{t})
-	var change engine.Event = engine.SetTenant{Tenant: t}
-	if in.Name == work.TenantDefaultsName {
-		change = engine.SetDefaults{Defaults: t, UserLimitGPUs: s.UserTenantLimit}
-		warnings = append(warnings, reachOfDefaults(s.Loop, t)...)
+	change, warnings, err := s.changeFor(in.Name, old, in.Body)
+	if err != nil {
+		return nil, err
 	}
 	hurt, err := s.Loop.Administer(ctx, change)
 	if err == nil && !exists && in.Name != work.TenantDefaultsName {
@@ -122,15 +100,24 @@ func (s *tenantAPI) putTenant(ctx context.Context, in *struct {
 	if err != nil {
 		return nil, err
 	}
-	out, err := s.getTenant(ctx, &NamePath{in.Name})
+	return s.respondToChange(ctx, in.Name, warnings, hurt)
+}
+
+// respondToChange shows a tenant or a team, with what its quotas will not do, and whom they hurt.
+func (s *tenantAPI) respondToChange(ctx context.Context, name string, warnings, hurt []string) (*response[apitype.Tenant], error) {
+	get := s.getTenant
+	if work.IsTeam(name) {
+		get = s.getTeam
+	}
+	out, err := get(ctx, &NamePath{work.TeamName(name)})
 	if err == nil {
-		out.Body.Warning = strings.Join(append(warnings, hurt...), "\n")
+		out.Body.Warning = strings.Join(slices.Concat(warnings, teamBeyondLimit(s.Loop, name), hurt), "\n")
 		out.Body.Affects = strings.Join(hurt, "\n")
 	}
 	return out, err
 }
 
-// resetQuota returns a tenant to the default quotas. The caller holds s.tenantMu.
+// resetQuota ends temporary settings, and returns a tenant to the default quotas. The caller holds s.tenantMu.
 func (s *tenantAPI) resetQuota(ctx context.Context, name string, spec apitype.TenantSpec) (*response[apitype.Tenant], error) {
 	if spec != (apitype.TenantSpec{Default: true}) {
 		return nil, work.Invalidf("expected default or quotas, got both: a tenant with a quota of its own does not follow the defaults")
@@ -139,12 +126,8 @@ func (s *tenantAPI) resetQuota(ctx context.Context, name string, spec apitype.Te
 	if err != nil {
 		return nil, err
 	}
-	out, err := s.getTenant(ctx, &NamePath{name})
-	if err == nil {
-		out.Body.Warning = strings.Join(append(QuotaWarnings(s.Loop, []work.Tenant{s.Loop.Auth().Tenants[name]}), hurt...), "\n")
-		out.Body.Affects = strings.Join(hurt, "\n")
-	}
-	return out, err
+	t, _ := s.Loop.Auth().Entry(name)
+	return s.respondToChange(ctx, name, QuotaWarnings(s.Loop, []work.Tenant{t}), hurt)
 }
 
 func (s *tenantAPI) deleteTenant(ctx context.Context, in *NamePath) (*struct{}, error) {
@@ -210,4 +193,5 @@ func (s *tenantAPI) addProblems(ctx context.Context, tenants []apitype.Tenant) {
 			tenants[i].Problem = err.Error()
 		}
 	}
+	s.addTeamProblems(tenants)
 }

@@ -14,7 +14,7 @@ func (c Config) NeedsRestart(next Config) (keys []string) {
 	})
 	_ = walk(&next, "", func(path string, f reflect.StructField, v reflect.Value) error {
 		isValue := f.Type.Kind() != reflect.Struct
-		isLive := slices.Contains([]string{"tenants", "models"}, path)
+		isLive := slices.Contains([]string{"tenants", "teams", "models"}, path)
 		bothEmpty := (v.Kind() == reflect.Slice || v.Kind() == reflect.Map) && v.Len()+old[path].Len() == 0
 		if isValue && !isLive && !bothEmpty && !reflect.DeepEqual(old[path].Interface(), v.Interface()) {
 			keys = append(keys, path)

@@ -88,7 +88,7 @@ func describeKeys(defaultPrefix string, choices map[string]Choice) string {
 				break
 			}
 			fmt.Fprintf(&b, "\n# %s\n%s",
-				doc, map[string]string{"pools": examplePool, "models": exampleModel, "tenants": exampleTenant}[path])
+				doc, map[string]string{"pools": examplePool, "models": exampleModel, "tenants": exampleTenant, "teams": exampleTeam}[path])
 		default:
 			fmt.Fprintf(&b, "%s# %s\n%s%s: %s\n", indent, doc, indent+defaultPrefix, yamlKey(f), formatScalar(v))
 		}

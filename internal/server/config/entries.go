@@ -17,6 +17,8 @@ type Refusal struct {
 	List string // such as tenants
 	Name string // empty if it cannot be read, so that any stored entry may be meant
 	Err  error
+
+	Member string // of a team, if its guarantee was the cause
 }
 
 // Refusals are the refused entries of a file.
@@ -47,7 +49,7 @@ func (all Refusals) Err() error {
 
 // entryLists returns the paths of the lists whose entries stand alone.
 func entryLists() []string {
-	return []string{"pools", "models", "tenants", "kubernetes.neighbours", "slurm.partitions", "slurm.gpu_types", "slurm.constraints"}
+	return []string{"pools", "models", "tenants", "teams", "kubernetes.neighbours", "slurm.partitions", "slurm.gpu_types", "slurm.constraints"}
 }
 
 // lookup is like Find, but returns a null node if the path, which has only keys, is absent.
@@ -85,6 +87,7 @@ func (c *Config) decodeEntries(root *input.Node) {
 	}
 	c.Models = validEntries(c, root, "models", modelChecker())
 	c.Tenants = validEntries(c, root, "tenants", c.tenantChecker())
+	c.Teams = validEntries(c, root, "teams", c.teamChecker(root))
 	c.Kubernetes.Neighbours = validEntries(c, root, "kubernetes.neighbours", neighbourChecker())
 	checkAlias := func(key string, alias *apitype.SlurmAlias) error { return checkSlurmAlias(key+".", *alias, pools) }
 	c.Slurm.Partitions = validEntries(c, root, "slurm.partitions", checkAlias)

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"slices"
 
 	"github.com/gpupool/gpupool/internal/input"
 )
@@ -46,6 +47,6 @@ func parseValid(name string, b []byte) (Config, error) {
 		return Config{}, locate(root, err)
 	}
 	c.decodeEntries(root)
-	c.Warnings = append(zeroLimits(root), c.tenantPatterns()...)
+	c.Warnings = slices.Concat(zeroLimits(root, "tenant"), zeroLimits(root, "team"), c.tenantPatterns())
 	return c, nil
 }

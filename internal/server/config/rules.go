@@ -87,7 +87,7 @@ type Machine struct {
 // Unmatched is UnmatchedRules, and the kinds and names in quotas. A running server warns of those wherever a quota is set.
 func (c Config) Unmatched(m Machine) []string {
 	absent := c.tenantsWithoutAccounts()
-	warnings := c.unmatchedRules(m, absent)
+	warnings := append(c.unmatchedRules(m, absent), c.unmatchedTeamKinds(m)...)
 	for _, t := range c.Tenants {
 		for _, kind := range slices.Sorted(maps.Keys(t.LimitModels)) {
 			warnings = append(warnings, m.lacksKind("limit_models of tenant "+t.Name, "", kind, isKindOf)...)
@@ -145,6 +145,7 @@ func (c Config) unmatchedRules(m Machine, absent map[string]bool) (warnings []st
 			warnings = append(warnings, c.lacksTenant("an entry of tenants", t.Name, m)...)
 		}
 	}
+	warnings = append(warnings, c.unmatchedMembers(m)...)
 	isSelected := func(kind string, nodes []apitype.NodeType) bool { return len(gputype.Select(nodes, kind)) > 0 }
 	for _, alias := range slices.Concat(c.Slurm.Partitions, c.Slurm.GPUTypes, c.Slurm.Constraints) {
 		warnings = append(warnings, m.lacksKind("the entry of slurm for "+alias.Names[0], alias.Pool, alias.Model, isSelected)...)

@@ -46,21 +46,25 @@ func (t Tenant) guarantee() float64 { return *cmp.Or(t.Guarantee, new(0.0)) }
 // WorkTenants converts the tenants for the engine.
 func (c Config) WorkTenants() (out []work.Tenant) {
 	for _, t := range c.Tenants {
-		out = append(out, work.Tenant{
-			Name:          t.Name,
-			GuaranteeGPUs: t.guarantee(),
-			ZeroGuarantee: t.Name == work.ModelsTenant && t.Guarantee != nil && *t.Guarantee == 0,
-			LimitGPUs:     t.LimitGPUs,
-			LimitModels:   t.LimitModels,
-			LimitCPUMilli: int64(math.Ceil(t.LimitCPUs * 1000)),
-			LimitMemMiB:   int64(t.LimitMemory),
-			Weight:        t.Weight,
-			MaxRunning:    t.MaxRunning,
-			MaxWaiting:    t.MaxWaiting,
-			Namespaces:    t.Namespaces,
-		})
+		out = append(out, t.forEngine())
 	}
 	return out
+}
+
+func (t Tenant) forEngine() work.Tenant {
+	return work.Tenant{
+		Name:          t.Name,
+		GuaranteeGPUs: t.guarantee(),
+		ZeroGuarantee: t.Name == work.ModelsTenant && t.Guarantee != nil && *t.Guarantee == 0,
+		LimitGPUs:     t.LimitGPUs,
+		LimitModels:   t.LimitModels,
+		LimitCPUMilli: int64(math.Ceil(t.LimitCPUs * 1000)),
+		LimitMemMiB:   int64(t.LimitMemory),
+		Weight:        t.Weight,
+		MaxRunning:    t.MaxRunning,
+		MaxWaiting:    t.MaxWaiting,
+		Namespaces:    t.Namespaces,
+	}
 }
 
 var (
@@ -98,18 +102,14 @@ func (c Config) tenantChecker() func(string, *Tenant) error {
 			return keyErrorf(keyPrefix+"namespaces", "a group cannot have namespaces: give them to a named tenant")
 		case names[t.Name]:
 			return keyErrorf(keyPrefix+"name", "tenant %s is named twice", t.Name)
-		case t.LimitGPUs > 0 && t.guarantee() > t.LimitGPUs:
-			return keyErrorf(keyPrefix+"guarantee_gpus", "expected at most limit_gpus (%g), got %g", t.LimitGPUs, t.guarantee())
+		case t.checkGuarantee(keyPrefix) != nil:
+			return t.checkGuarantee(keyPrefix)
 		case t.Name == work.TenantDefaultsName && len(t.Namespaces) > 0:
 			return keyErrorf(keyPrefix+"namespaces", "the defaults cannot have namespaces: give them to a named tenant")
 		}
 		names[t.Name] = true
-		for _, model := range slices.Sorted(maps.Keys(t.LimitModels)) {
-			// The range test is negated so that it also rejects NaN.
-			if limit := t.LimitModels[model]; model == "" || !(limit >= 0 && limit <= 1e6) {
-				return keyErrorf(keyPrefix+"limit_models",
-					"expected GPU models with limits from 0 to 1000000, such as {H100: 2}, got %q: %g", model, limit)
-			}
+		if err := t.checkModels(keyPrefix); err != nil {
+			return err
 		}
 		for _, namespace := range t.Namespaces {
 			if other := tenantByNamespace[namespace]; other != "" {
@@ -121,4 +121,22 @@ func (c Config) tenantChecker() func(string, *Tenant) error {
 		}
 		return nil
 	}
+}
+
+func (t Tenant) checkGuarantee(keyPrefix string) error {
+	if t.LimitGPUs > 0 && t.guarantee() > t.LimitGPUs {
+		return keyErrorf(keyPrefix+"guarantee_gpus", "expected at most limit_gpus (%g), got %g", t.LimitGPUs, t.guarantee())
+	}
+	return nil
+}
+
+func (t Tenant) checkModels(keyPrefix string) error {
+	for _, model := range slices.Sorted(maps.Keys(t.LimitModels)) {
+		// The range test is negated so that it also rejects NaN.
+		if limit := t.LimitModels[model]; model == "" || !(limit >= 0 && limit <= 1e6) {
+			return keyErrorf(keyPrefix+"limit_models",
+				"expected GPU models with limits from 0 to 1000000, such as {H100: 2}, got %q: %g", model, limit)
+		}
+	}
+	return nil
 }

@@ -9,14 +9,14 @@ import (
 	"github.com/gpupool/gpupool/internal/input"
 )
 
-// zeroLimits warns of tenants' limits that are written as 0, which looks strict and limits nothing.
-func zeroLimits(root *input.Node) (warnings []string) {
-	for _, item := range lookup(root, "tenants").Items {
+// zeroLimits warns of the limits of each tenant or team that are written as 0, which looks strict and limits nothing.
+func zeroLimits(root *input.Node, holder string) (warnings []string) {
+	for _, item := range lookup(root, holder+"s").Items {
 		for _, key := range []string{"limit_gpus", "limit_cpus", "limit_memory", "max_running", "max_waiting"} {
 			number := strings.TrimRight(lookup(item, key).Text, " BKMGTibkmgt")
 			if x, err := input.ParseNumber(number); err == nil && x == 0 {
-				warnings = append(warnings, fmt.Sprintf("tenant %s has %s: 0, which means no limit. To forbid GPUs, write limit_models: {%q: 0}",
-					nameOf(item), key, work.AnyModel))
+				warnings = append(warnings, fmt.Sprintf("%s %s has %s: 0, which means no limit. To forbid GPUs, write limit_models: {%q: 0}",
+					holder, nameOf(item), key, work.AnyModel))
 			}
 		}
 	}

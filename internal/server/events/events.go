@@ -209,7 +209,11 @@ func describeCluster(f engine.Fact) string {
 		if f.Tenant.FillsDisk {
 			return "tenant " + f.Tenant.Name + " is held, because its logs fill the server's disk"
 		}
-		return "tenant " + f.Tenant.Name + " is configured"
+		return describeQuotaSet(f.Tenant)
+	case engine.TeamSet:
+		return describeQuotaSet(f.Team)
+	case engine.TeamRemoved:
+		return work.DescribeHolder(f.Name) + " is removed"
 	case engine.TenantRemoved:
 		return "tenant " + f.Name + " is removed"
 	case engine.TokenSet:
@@ -341,3 +345,14 @@ func FormatSlices(all []work.Slice) string {
 
 // formatMinute formats an approximate time, truncated to the minute.
 func formatMinute(t work.Time) string { return (t - t%work.Time(time.Minute)).Text() }
+
+func describeQuotaSet(t work.Tenant) string {
+	text := work.DescribeHolder(t.Name) + " is configured"
+	if team := t.InForce().Team; team != "" {
+		text += ", in team " + team
+	}
+	if end := t.NextOverrideEnd(); end != 0 {
+		text += ", with a temporary quota until " + end.Text()
+	}
+	return text
+}

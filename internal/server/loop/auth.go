@@ -8,7 +8,8 @@ import (
 // AuthSnapshot is an immutable copy of the tenants and tokens, so that authentication never waits for a commit.
 // It is replaced before the reply to a change: once a revocation returns, the token no longer works.
 type AuthSnapshot struct {
-	Tenants      map[string]work.Tenant // by name
+	Tenants      map[string]work.Tenant // by name, as they were set
+	Teams        map[string]work.Tenant // likewise; the names have work.TeamPrefix
 	Tokens       Tokens
 	TenantsBegan map[string]work.TaskID // see engine.Engine.TenantsBegan
 }
@@ -17,6 +18,14 @@ type AuthSnapshot struct {
 func (a *AuthSnapshot) HasTenant(name string) bool {
 	_, exists := a.Tenants[name]
 	return exists
+}
+
+// Entry returns a tenant or a team.
+func (a *AuthSnapshot) Entry(name string) (t work.Tenant, exists bool) {
+	if t, exists = a.Tenants[name]; !exists {
+		t, exists = a.Teams[name]
+	}
+	return t, exists
 }
 
 // Auth returns the committed tenants and tokens. It takes no lock, and stays valid after a failed commit.
@@ -44,6 +53,8 @@ func (l *Loop) refreshAuth(facts []engine.Fact) {
 		case engine.TenantSet:
 			tenantsChanged = true
 			legacyTokensChanged = legacyTokensChanged || !f.KeepTokens
+		case engine.TeamSet, engine.TeamRemoved:
+			tenantsChanged = true
 		case engine.TenantRemoved:
 			tenantsChanged, legacyTokensChanged = true, true
 		}
@@ -65,5 +76,9 @@ func (l *Loop) copyTenants(a *AuthSnapshot) {
 	a.Tenants, a.TenantsBegan = map[string]work.Tenant{}, l.state.TenantsBegan()
 	for _, t := range l.state.Tenants() {
 		a.Tenants[t.Name] = t
+	}
+	a.Teams = map[string]work.Tenant{}
+	for _, t := range l.state.Teams() {
+		a.Teams[t.Name] = t
 	}
 }

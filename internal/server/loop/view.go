@@ -22,6 +22,7 @@ type View struct {
 	Pools         []engine.PoolView
 	QueueExpiries []engine.Expiry // queued tasks whose queue TTL is running
 	Tenants       []TenantView
+	Teams         []TenantView             // named without work.TeamPrefix
 	Loans         []accounting.LoanBalance // GPUs lent between pools
 	Models        map[string]*gpu.Geometry // by GPU model
 	Samples       [][]driver.Sample        // the latest utilisation samples, by backend
@@ -56,11 +57,12 @@ type SliceView struct {
 	Milli   int
 }
 
-// TenantView is a tenant's quota and usage in a View.
+// TenantView is the quota in force and the usage of a tenant or a team in a View.
 type TenantView struct {
 	Name                     string
 	AllocatedMilliGPU        int
 	LimitGPUs, GuaranteeGPUs float64
+	Team                     string // of a tenant
 }
 
 // publishEvery is the minimum interval between views.
@@ -146,7 +148,14 @@ func (v *View) copyFrom(e *engine.Engine) {
 			v.Slices = append(v.Slices, SliceView{held.Owner, held.Slice.Mode, held.Slice.Profile, held.Slice.Milli})
 		}
 	}
+	viewOf := func(t work.Tenant) TenantView {
+		t = t.InForce()
+		return TenantView{work.TeamName(t.Name), e.Usage(t.Name).Milli, t.LimitGPUs, t.GuaranteeGPUs, t.Team}
+	}
 	for _, t := range e.Tenants() {
-		v.Tenants = append(v.Tenants, TenantView{t.Name, e.Usage(t.Name).Milli, t.LimitGPUs, t.GuaranteeGPUs})
+		v.Tenants = append(v.Tenants, viewOf(t))
+	}
+	for _, t := range e.Teams() {
+		v.Teams = append(v.Teams, viewOf(t))
 	}
 }

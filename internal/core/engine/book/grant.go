@@ -125,12 +125,13 @@ func (bp *Policy) plan(ev Book) (*work.Booking, error) {
 		*b = bp.fitToLimit(*b)
 	}
 	if b.From == bp.Now && len(b.OpenGPUs) > 0 {
-		return nil, work.OverLimitf("the quota limit of tenant %s leaves room for %d of these %d GPUs beside its tasks: book fewer, or end a task first",
-			b.Tenant, len(b.GPUs)-len(b.OpenGPUs), len(b.GPUs))
+		return nil, work.OverLimitf("the quota limit of %s leaves room for %d of these %d GPUs beside its tasks: book fewer, or end a task first",
+			bp.describeLimited(b.Tenant), len(b.GPUs)-len(b.OpenGPUs), len(b.GPUs))
 	}
 	// Preemption cannot reclaim booked GPUs, so they must not be needed for others' guaranteed quota.
 	if reason := bp.guarantees.NonPreemptibleUsage().WhyCannotAdd(b.Tenant, bp.guarantees.WholeParts(b.GPUs), int(p.LatencyReserveGPUs*1000)); reason != "" {
-		return nil, work.OverLimitf("a booking may use only its tenant's guaranteed quota and GPUs that are guaranteed to no one; %s", reason)
+		return nil, work.OverLimitf("a booking may use only its %s's guaranteed quota and GPUs that are guaranteed to no one; %s",
+			bp.quota.PartyWord(b.Tenant), reason)
 	}
 	if !ev.Operator && bp.beginsWithinADay(b) && bp.forbidsReservedTask(b) {
 		return nil, work.Conflictf("cannot book %d GPUs: the GPUs that are guaranteed to no one are reserved for a queued task of "+
@@ -165,13 +166,29 @@ func (bp *Policy) whyTooFew(b *work.Booking, n int, wanted string, available int
 	return err
 }
 
-// checkKindLimit rejects n GPUs of one model for a booking, if at some time they and its tenant's others exceed a limit on
-// that model.
+// checkKindLimit rejects n GPUs of one model for a booking, if at some time they and the others of its tenant or team
+// exceed a limit on that model.
 func (bp *Policy) checkKindLimit(b *work.Booking, model string, n int) error {
+	for entry := range bp.quota.Levels(b.Tenant) {
+		for _, booked := range bp.bookedAtOneTime(b, bp.isOf(entry)) {
+			if err := bp.quota.CheckBookedModel(entry, model, n, booked); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+func (bp *Policy) isOf(entry string) func(*calendar.Entry) bool {
+	return func(o *calendar.Entry) bool { return bp.quota.Covers(entry, o.Tenant) }
+}
+
+// bookedAtOneTime returns the GPUs of some other bookings at b's start, and at each of their starts during b.
+func (bp *Policy) bookedAtOneTime(b *work.Booking, counts func(*calendar.Entry) bool) (sets [][]int) {
 	var others []*calendar.Entry
 	starts := []work.Time{b.From}
 	for _, o := range bp.bookings.All() {
-		if o.Tenant == b.Tenant && o.ID != b.ID && !o.All && o.From < b.To && b.From < o.To { // A limit spans all pools.
+		if counts(o) && o.ID != b.ID && !o.All && o.From < b.To && b.From < o.To { // A limit spans all pools.
 			others, starts = append(others, o), append(starts, max(o.From, b.From))
 		}
 	}
@@ -182,11 +199,9 @@ func (bp *Policy) checkKindLimit(b *work.Booking, model string, n int) error {
 				booked = append(booked, bp.bookings.GPUs(o)...)
 			}
 		}
-		if err := bp.quota.CheckBookedModel(b.Tenant, model, n, booked); err != nil {
-			return err
-		}
+		sets = append(sets, booked)
 	}
-	return nil
+	return sets
 }
 
 // forbidsReservedTask reports whether a booking would use up what the guaranteed quotas leave to another tenant's
@@ -239,7 +254,7 @@ func (bp *Policy) describeEarliestStart(ev Book) string {
 	return ""
 }
 
-// checkLimits enforces the pool's booking limits and the tenant's quota limit.
+// checkLimits enforces the pool's booking limits, and the quota limits of the tenant and its team.
 func (bp *Policy) checkLimits(p *state.Pool, tenant *work.Tenant, b *work.Booking, n int) error {
 	limits := p.Booking
 	open := 0   // the tenant's bookings
@@ -266,7 +281,13 @@ func (bp *Policy) checkLimits(p *state.Pool, tenant *work.Tenant, b *work.Bookin
 		return work.OverLimitf("tenant %s has reached its limit of %d bookings in pool %s: cancel one with gpupool book remove",
 			tenant.Name, open, p.Name)
 	}
-	return bp.quota.CheckBooked(tenant.Name, n+booked)
+	err := bp.quota.CheckBooked(tenant.Name, n+booked)
+	if team := bp.quota.TeamOf(tenant.Name); team != "" {
+		for _, booked := range bp.bookedAtOneTime(b, bp.isOf(team)) {
+			err = cmp.Or(err, bp.quota.CheckBooked(team, n+len(booked)))
+		}
+	}
+	return err
 }
 
 // bookableBy returns a test for the GPUs that the models and the queue leave to a booking of n. Like an oversized task, it

@@ -13,6 +13,9 @@ import (
 // A booking keeps its GPUs empty from a day before it begins. Together with its tenant's tasks, that could be twice the
 // tenant's quota limit. Such a booking moves to GPUs that the tenant has anyway, which costs nobody anything. Where it
 // cannot move, the GPUs that the limit would not let it use are open to others (work.Booking.OpenGPUs).
+//
+// Against a team's limit, the team mates' older bookings count too, but not their tasks. A booking is its owner's, and nobody
+// else's later task can take it away.
 
 // EnforceLimits fits each booking of the next day to its tenant's quota limit, and reports whether any changed.
 // It follows a scheduling cycle, and walks all leases for each such booking of a tenant with limits.
@@ -113,6 +116,34 @@ func (bp *Policy) keptByTenantOf(b *work.Booking) (kept, lasting map[int]int) {
 
 // beyondLimit counts the GPUs of a booking of which its tenant could use no part while it keeps these others.
 func (bp *Policy) beyondLimit(b *work.Booking, others map[int]int) int {
+	n, team := bp.beyondLimitOf(b.Tenant, b, others), bp.quota.LimitedTeamOf(b.Tenant)
+	if team == "" {
+		return n
+	}
+	isOlder := func(o *calendar.Entry) bool { return o.ID < b.ID && bp.quota.AreMates(o.Tenant, b.Tenant) }
+	for _, booked := range bp.bookedAtOneTime(b, isOlder) {
+		withMates := maps.Clone(others)
+		for _, g := range booked {
+			withMates[g] = 1000
+		}
+		n = max(n, bp.beyondLimitOf(team, b, withMates))
+	}
+	return n
+}
+
+// describeLimited names whose limits hold for a tenant.
+func (bp *Policy) describeLimited(tenant string) string {
+	team := bp.quota.LimitedTeamOf(tenant)
+	switch {
+	case team == "":
+		return work.DescribeHolder(tenant)
+	case bp.quota.HasOwnLimits(tenant):
+		return work.DescribeHolder(tenant) + " or " + work.DescribeHolder(team)
+	}
+	return work.DescribeHolder(team)
+}
+
+func (bp *Policy) beyondLimitOf(entry string, b *work.Booking, others map[int]int) int {
 	model, total, ofModel := bp.GPUAt(b.GPUs[0]).Model, 0, 0
 	for g, milli := range others { // map order is irrelevant: sums of whole numbers
 		if slices.Contains(b.GPUs, g) {
@@ -123,9 +154,9 @@ func (bp *Policy) beyondLimit(b *work.Booking, others map[int]int) int {
 			ofModel += milli
 		}
 	}
-	limit := bp.quota.LimitMilli(b.Tenant)
+	limit := bp.quota.LimitMilli(entry)
 	for usable := range b.GPUs {
-		if limit > 0 && total+1000*usable >= limit || bp.quota.IsModelUsedUp(b.Tenant, model, ofModel+1000*usable) {
+		if limit > 0 && total+1000*usable >= limit || bp.quota.IsModelUsedUp(entry, model, ofModel+1000*usable) {
 			return len(b.GPUs) - usable
 		}
 	}

@@ -31,6 +31,7 @@ func (am *Admin) SetGroups(ev SetGroups) {
 	if t.Source != work.FromConfig {
 		am.followFile(t, ev.File)
 	}
+	am.storeTenant(*am.Quota.Tenant(t.Name)) // Its team may have changed, even if its quotas have not.
 }
 
 // followFile gives a tenant that the file does not list the quotas of its first group there, or else the defaults, unless

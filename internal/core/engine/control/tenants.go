@@ -23,9 +23,14 @@ type TenantFile struct {
 	// Refused names the file's bad entries, whose tenants stay as they are. The empty name stands for all that are
 	// not listed.
 	Refused []string
+
+	// Teams are in the file's order. One that is no longer listed is removed. RefusedTeams is like Refused, without
+	// work.TeamPrefix.
+	Teams        []work.Tenant
+	RefusedTeams []string
 }
 
-// ConfigureTenants applies the tenants and defaults of the configuration file.
+// ConfigureTenants applies the teams, tenants and defaults of the configuration file.
 func (am *Admin) ConfigureTenants(ev TenantFile) error {
 	var defaults work.Tenant
 	listed := map[string]bool{}
@@ -38,6 +43,9 @@ func (am *Admin) ConfigureTenants(ev TenantFile) error {
 		if t.Name == work.TenantDefaultsName {
 			defaults = t
 		}
+	}
+	if err := am.storeTeams(ev); err != nil {
+		return err
 	}
 	kept := func(name string) bool { return !listed[name] && ev.refuses(name) }
 	adminsDefaults := !listed[work.TenantDefaultsName] && am.Quota.Defaults().Source == work.FromAdmin
@@ -64,6 +72,8 @@ func (am *Admin) ConfigureTenants(ev TenantFile) error {
 			am.storeTenant(t)
 		}
 	}
+	am.assignTeams()
+	am.removeUnlistedTeams(ev)
 	return nil
 }
 
@@ -83,7 +93,8 @@ func (am *Admin) followDefaults(old work.Tenant, userLimitGPUs float64) {
 	am.storeTenant(t)
 }
 
-// ResetQuota drops a tenant's own quotas, so that it follows the defaults again.
+// ResetQuota ends the overrides of a tenant or a team. It also drops the quotas that were set through the API, so that a
+// tenant follows the defaults again.
 type ResetQuota struct {
 	Tenant        string
 	UserLimitGPUs float64 // see TenantFile
@@ -91,13 +102,21 @@ type ResetQuota struct {
 
 // ResetQuota makes a tenant follow the defaults again.
 func (am *Admin) ResetQuota(ev ResetQuota) error {
-	switch t := am.Quota.Tenant(ev.Tenant); {
+	t := am.Quota.Entry(ev.Tenant)
+	hadOverrides := t != nil && t.NextOverrideEnd() != 0
+	if hadOverrides {
+		am.replace(t.WithoutOverrides(work.QuotaFields()...))
+	}
+	switch {
 	case ev.Tenant == work.TenantDefaultsName:
 		return work.Invalidf("expected a tenant, got %q, which stands for the defaults themselves: set its limits to none instead", ev.Tenant)
 	case t == nil:
-		return work.NotFoundf("tenant %q not found: gpupool quota lists them", ev.Tenant)
+		return errNoEntry(ev.Tenant)
+	case t.Source.IsInFile() && hadOverrides:
 	case t.Source.IsInFile():
 		return am.errConfigured(t.Name)
+	case work.IsTeam(t.Name): // The defaults do not apply to teams.
+		am.replace(work.Tenant{Name: t.Name})
 	case t.Name == work.ModelsTenant: // The defaults do not apply to the models.
 		am.storeTenant(work.Tenant{Name: t.Name, Owner: t.Owner, Source: work.FromServer})
 	default:
@@ -123,7 +142,7 @@ func (am *Admin) SetDefaults(ev SetDefaults) error {
 	case sameTenant(defaults, old):
 	case inFile: // The next reload would undo the change.
 		return work.Conflictf(`the defaults are the tenant "*" of the server's configuration file: %s. `+
-			"With the file's own values, this command applies them to the existing tenants", am.howToEditTenants())
+			"With the file's own values, this command applies them to the existing tenants", am.howToEdit("tenants"))
 	default:
 		defaults.Source = work.FromAdmin
 		am.Emit(state.DefaultsSet{Defaults: defaults})
@@ -142,9 +161,9 @@ func (am *Admin) SetTenant(t work.Tenant) error {
 	case old == nil:
 		t = am.Quota.WithDefaults(t)
 	case old.Source.IsInFile() && t.Source != old.Source:
-		return am.errConfigured(t.Name)
+		return withHintAtUntil(am.errConfigured(t.Name))
 	}
-	if err := am.validateTenant(t); err != nil {
+	if err := cmp.Or(am.validateTenant(t), am.Quota.CheckStaysMember(t)); err != nil {
 		return err
 	}
 	am.storeTenant(t)
@@ -187,40 +206,63 @@ func (am *Admin) validateTenant(t work.Tenant) error {
 }
 
 func (am *Admin) errConfigured(tenant string) error {
-	switch t := am.Quota.Tenant(tenant); {
+	switch t := am.Quota.Entry(tenant); {
+	case work.IsTeam(tenant):
+		return work.Conflictf("%s is defined in the server's configuration file: %s", work.DescribeHolder(tenant), am.howToEdit("teams"))
 	case t.Source == work.FromGroup && len(t.Groups) == 0:
 		return work.Conflictf("tenant %s keeps its quota until its Unix groups can be looked up: the server's log says why they cannot", tenant)
 	case t.Source == work.FromGroup:
 		return work.Conflictf("tenant %s has the quota of a group (it is in %s), and only an entry with its own name overrides that: %s",
-			tenant, strings.Join(t.Groups, ", "), am.howToEditTenants())
+			tenant, strings.Join(t.Groups, ", "), am.howToEdit("tenants"))
 	}
-	return work.Conflictf("tenant %s is defined in the server's configuration file: %s", tenant, am.howToEditTenants())
+	return work.Conflictf("tenant %s is defined in the server's configuration file: %s", tenant, am.howToEdit("tenants"))
 }
 
-// howToEditTenants is worded for an admin, since nobody else may change tenants.
-func (am *Admin) howToEditTenants() string {
+// howToEdit is worded for an admin, since nobody else may change tenants.
+func (am *Admin) howToEdit(key string) string {
 	onKubernetes := slices.ContainsFunc(am.pools.All, (*state.Pool).RunsPods)
-	return remedy.Remedy{Kind: remedy.EditSettings, Name: "tenants"}.For(remedy.Reader{Role: work.RoleAdmin, Kubernetes: onKubernetes})
+	return remedy.Remedy{Kind: remedy.EditSettings, Name: key}.For(remedy.Reader{Role: work.RoleAdmin, Kubernetes: onKubernetes})
 }
 
-// storeTenant records a valid tenant, unless it is unchanged.
+// storeTenant records a valid tenant's quotas, and puts it into its team. It keeps what the quotas do not say.
 func (am *Admin) storeTenant(t work.Tenant) {
-	t.Created = am.Now
 	if old := am.Quota.Tenant(t.Name); old != nil {
-		t.Created, t.Groups, t.CheckedGroups = old.Created, old.Groups, old.CheckedGroups
-		t.FillsDisk = old.FillsDisk
+		t.Groups, t.CheckedGroups, t.FillsDisk = old.Groups, old.CheckedGroups, old.FillsDisk
+		t.Created, t.Team, t.ChosenTeam, t.Overrides = old.Created, old.Team, old.ChosenTeam, old.Overrides
 		t.Owner = cmp.Or(t.Owner, old.Owner) // It may have been bound since the caller read it.
 		if t.Owner != old.Owner {            // Its user may not have existed at the last lookup.
 			t.CheckedGroups = nil
 		}
-		if sameTenant(*old, t) {
-			return
+	}
+	if t.Team = am.teamFor(t); t.Team != "" && t.Source == "" { // Its copy of the default guarantee would outlast the defaults.
+		t = t.With(work.Tenant{}, work.FieldGuarantee)
+	}
+	am.replace(t)
+}
+
+// replace records a valid tenant or team as it is, unless it is unchanged.
+func (am *Admin) replace(t work.Tenant) {
+	old := am.Quota.Entry(t.Name)
+	switch {
+	case old != nil && sameTenant(*old, t):
+	case work.IsTeam(t.Name):
+		am.Emit(state.TeamSet{Team: t})
+	default:
+		if old == nil {
+			t.Created = am.Now
 		}
+		if tasks, _ := am.tasksOfRemovedTenant(t.Name); len(tasks) > 0 {
+			am.Emit(state.TasksPurged{Tasks: tasks})
+		}
+		am.Emit(state.TenantSet{Tenant: t, KeepTokens: true, IsNew: old == nil})
 	}
-	if tasks, _ := am.tasksOfRemovedTenant(t.Name); len(tasks) > 0 {
-		am.Emit(state.TasksPurged{Tasks: tasks})
+}
+
+func errNoEntry(name string) error {
+	if work.IsTeam(name) {
+		return work.NotFoundf("team %q not found: gpupool quota lists them", work.TeamName(name))
 	}
-	am.Emit(state.TenantSet{Tenant: t, KeepTokens: true, IsNew: am.Quota.Tenant(t.Name) == nil})
+	return work.NotFoundf("tenant %q not found: gpupool quota lists them", name)
 }
 
 // sameTenant reports whether two tenants are equal. Like the journal, it treats nil and empty lists as equal.

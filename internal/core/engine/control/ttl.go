@@ -226,7 +226,7 @@ func (tt *TTLPolicy) isExempt(t *state.Task) bool {
 	}
 
 	capacity, _, _ := tt.Cluster.Capacity(t.Pool.Name)
-	_, entitled, _ := t.Pool.Shares.FairShare(tt.Now, t.Tenant())
+	entitled := t.Pool.Shares.OwnShare(t.Tenant())
 	// entitled is a fraction of the pool. Adding 1 lets an exact fit pass despite rounding.
 	return ahead == 0 || float64(ahead+size(t)) < entitled*float64(capacity)+1
 }

@@ -29,6 +29,8 @@ type Scheduler struct {
 	reserver   *Reserver
 	foreignMiB func(gpu int) int64
 
+	NextKeptLimitReview work.Time // of the timer that is set; not stored
+
 	schedule func(*state.Pool) // schedulePool, unless a benchmark baseline replaces it
 }
 
@@ -414,7 +416,7 @@ func (sc *Scheduler) start(t *state.Task, f state.Placed) {
 		return !r.Preempts() && sc.placer.WhyBlocked(sc.Tasks[r.Task]).Code != ""
 	}
 	mayUnblockWake := len(t.PassedByWakeOf) > 0
-	if mayUnblockWake || !slices.Equal(floor, sc.placer.FloorGPUs(p)) || slices.ContainsFunc(p.Reservations, isBlocked) {
+	if mayUnblockWake || sc.mayUnblockTeam(t) || !slices.Equal(floor, sc.placer.FloorGPUs(p)) || slices.ContainsFunc(p.Reservations, isBlocked) {
 		sc.pools.RequestPass(p)
 		sc.pools.RestartPass(p)
 	}

@@ -98,9 +98,10 @@ func (es *Estimator) holdingsAtLimits() map[string][]holding {
 	return all
 }
 
-// mayReachLimit reports whether a limit of its array or tenant could stop a task at some time, beside the tenant's others.
+// mayReachLimit reports whether a limit of its array, tenant or team could stop a task at some time, beside the tenant's others.
 func (es *Estimator) mayReachLimit(t *state.Task, at work.Time, others []holding) bool {
-	if t.SubQueueKey.Array != 0 {
+	dependsOnMates := es.placer.Quota.LimitedTeamOf(t.Tenant()) != ""
+	if t.SubQueueKey.Array != 0 || dependsOnMates || es.placer.Quota.MayChangeBy(t.Tenant(), at) {
 		return true
 	}
 	if !es.placer.Quota.HasLimits(t.Tenant()) {

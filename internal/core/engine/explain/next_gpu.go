@@ -33,7 +33,7 @@ func AheadOfNewTask(ps *state.PoolStore, t *state.Task) (ahead int) {
 
 	order := NewExpectedOrder(ps, &joined)
 	for _, rank := range order.all() {
-		if ps.RankOf(&submitted, order.startedMilli[t.Tenant()]).Before(rank) {
+		if ps.RankOf(&submitted, order.startedMilli).Before(rank) {
 			break
 		}
 		ahead++

@@ -15,7 +15,7 @@ import (
 type ExpectedOrder struct {
 	pools        *state.PoolStore
 	pool         *state.Pool
-	startedMilli map[string]int // by tenant, the tasks that all has yielded; they count as running
+	startedMilli map[string]int // by tenant and by team, the tasks that all has yielded; they count as running
 }
 
 // NewExpectedOrder returns the order of p as it is now.
@@ -39,7 +39,9 @@ func (o ExpectedOrder) all() iter.Seq2[*state.Task, queue.Rank] {
 			if _, known := milli[subQueue]; !known {
 				milli[subQueue] = o.pools.MinMilli(t)
 			}
-			o.startedMilli[subQueue.Tenant] += milli[subQueue]
+			for entry := range o.pools.Quota.Levels(subQueue.Tenant) {
+				o.startedMilli[entry] += milli[subQueue]
+			}
 		}
 	}
 }
@@ -55,7 +57,7 @@ func (o ExpectedOrder) WithReservations() iter.Seq2[*state.Task, queue.Rank] {
 			for len(pending) > 0 && (slices.Contains(pending, own) || !ps.MayTakeReservationOf(t, pending[0])) {
 				owner := ps.Tasks[pending[0].Task]
 				pending = pending[1:]
-				if !yield(owner, ps.RankOf(owner, 0)) {
+				if !yield(owner, ps.RankOf(owner, nil)) {
 					return
 				}
 			}
@@ -91,7 +93,7 @@ func (ex *Explainer) position(t *state.Task) (ahead int, behind Behind, ownRank 
 	}
 	sizes := map[Behind]int{}
 	for _, x := range earlier {
-		group := Behind{Tenant: x.task.Tenant(), Why: whyAhead(x.task, t, x.rank, ownRank)}
+		group := Behind{Tenant: x.task.Tenant(), Why: ex.whyAhead(x.task, t, x.rank, ownRank)}
 		if sizes[group]++; sizes[group] > behind.Tasks {
 			behind = Behind{Tenant: group.Tenant, Tasks: sizes[group], Why: group.Why}
 		}
@@ -110,9 +112,10 @@ func (ex *Explainer) describeDemotion(t *state.Task, rank queue.Rank) string {
 }
 
 // whyAhead names what puts other before t.
-func whyAhead(other, t *state.Task, otherRank, rank queue.Rank) string {
+func (ex *Explainer) whyAhead(other, t *state.Task, otherRank, rank queue.Rank) string {
 	otherHeadStart, headStart := other.SortKey-otherRank.SortKey, t.SortKey-rank.SortKey
-	decidedByClass := otherRank.Class < rank.Class
+	decidedByClass, isOtherParty := otherRank.Class < rank.Class, !ex.quota.SameParty(other.Tenant(), t.Tenant())
+	usedLess := "your " + ex.quota.PartyWord(t.Tenant()) + " has recently used more of its fair share, counting its tasks that are ahead"
 	switch {
 	case other.Reservation() != nil && rank.Before(otherRank):
 		return "that task became first before this one could, and the next GPUs are reserved for it"
@@ -126,21 +129,25 @@ func whyAhead(other, t *state.Task, otherRank, rank queue.Rank) string {
 		return "models above their floor get only GPUs that no task wants"
 	case decidedByClass && rank.Class == queue.ExceedsShare:
 		return "that work fits in its tenant's fair share, and this task does not fit in yours"
-	case (decidedByClass || rank.Class == queue.RoundedUp && otherHeadStart > headStart) && other.Tenant() != t.Tenant():
+	case (decidedByClass || rank.Class == queue.RoundedUp && otherHeadStart > headStart) && isOtherParty:
+		return usedLess
+	case otherRank.InTeam < rank.InTeam && other.Tenant() != t.Tenant() && rank.InTeam > 0:
+		return "you have recently used more than your part of your team's share, counting your tasks that are ahead"
+	case otherRank.InTeam < rank.InTeam && other.Tenant() != t.Tenant():
+		return "that tenant has recently used almost nothing of its team's share"
+	case decidedByClass && other.Tenant() != t.Tenant():
 		return usedLess
 	case other.MoreUrgentThan(t):
 		return "that work has a higher priority"
 	case other.EligibleSince <= t.EligibleSince:
 		return "that work was queued earlier"
-	case other.Tenant() != t.Tenant() && otherHeadStart > headStart:
+	case isOtherParty && otherHeadStart > headStart:
 		return usedLess
 	case t.LosesPosition():
 		return "this task was requeued at the back"
 	}
 	return "that work is expected to be shorter, or has a nearer deadline"
 }
-
-const usedLess = "your tenant has recently used more of its fair share, counting its tasks that are ahead"
 
 // describeOvertaking says which later tasks may start before a task in the queue, or returns "" if none may.
 func (ex *Explainer) describeOvertaking(t *state.Task) string {

@@ -96,12 +96,12 @@ func (es *Estimator) EstimateStarts(poolName string) map[work.TaskID]StartEstima
 func (es *Estimator) addPreemptions(starts map[work.TaskID]StartEstimate, queue []queuedTask) {
 	claimedMilli, searches := map[string]int{}, 0
 	for _, x := range queue {
-		t := x.task
-		if x.unschedulable || searches == maxBoundSearches || !es.pools.WithinGuaranteeAfter(t, claimedMilli[t.Tenant()]) {
+		t, party := x.task, es.pools.Quota.PartyOf(x.task.Tenant())
+		if x.unschedulable || searches == maxBoundSearches || !es.pools.WithinGuaranteeAfter(t, claimedMilli[party]) {
 			continue
 		}
 		searches++
-		claimedMilli[t.Tenant()] += x.milli
+		claimedMilli[party] += x.milli
 		from, grace := es.placer.BorrowersProtectedUntil(t)
 		at, otherwise := from.Add(grace), starts[t.ID]
 		if from > es.Now && at < cmp.Or(otherwise.Likely, state.Never) {

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/gpupool/gpupool/internal/core/engine/filter"
+	"github.com/gpupool/gpupool/internal/core/engine/quota"
 	"github.com/gpupool/gpupool/internal/core/engine/state"
 	"github.com/gpupool/gpupool/internal/core/placement"
 	"github.com/gpupool/gpupool/internal/core/work"
@@ -53,8 +54,22 @@ func (ex *Explainer) FirstObstacle(t *state.Task) Cause {
 	for _, other := range causes[1:] {
 		first.Msg += "; " + other.Msg
 	}
-	first.Msg += ex.inventory.UnavailableNote(t.Pool.Name, &t.Spec.Request)
+	first.Msg += ex.inventory.UnavailableNote(t.Pool.Name, &t.Spec.Request) + ex.describeMatesGuarantee(t)
 	return first
+}
+
+// describeMatesGuarantee is a clause for a task that would be within its team's guaranteed quota but for team mates, or "".
+func (ex *Explainer) describeMatesGuarantee(t *state.Task) string {
+	team, milli := ex.quota.TeamOf(t.Tenant()), ex.MinMilli(t)
+	if team == "" || milli == 0 || ex.quota.HasHeadroom(team, milli) {
+		return ""
+	}
+	guarantee := ex.quota.Guarantee(team)
+	if ex.quota.Charged(t.Tenant()).BlockedMilli+milli > quota.Allowance(guarantee) {
+		return ""
+	}
+	return fmt.Sprintf("; team mates hold the guaranteed quota of %s (%g GPUs), and a task never preempts a team mate's",
+		work.DescribeHolder(team), state.MilliToGPUs(guarantee))
 }
 
 // whyNoRoom explains why a task does not fit on the GPUs that are in service and not allocated.
@@ -115,9 +130,9 @@ func (ex *Explainer) whyModelLimitOrHostReserve(t *state.Task, q placement.Query
 	for _, m := range candidates {
 		if q.BlockedModels[m] {
 			key := ex.Cluster.ModelAt(m).Key
-			reason := ex.quota.WhyOverModelLimit(q.Tenant, key, ex.MinMilli(t))
+			reason := ex.placer.WhyModelExhausted(t, key)
 			hasOtherKind := slices.ContainsFunc(candidates, func(other int) bool { return !q.BlockedModels[other] })
-			if hasOtherKind && ex.quota.HeldOfModel(q.Tenant, key) == 0 { // The limit alone would read as if it could never start.
+			if hasOtherKind && ex.quota.HeldOfModel(ex.quota.PartyOf(q.Tenant), key) == 0 { // The limit alone would read as if it could never start.
 				reason.Msg += ", so it waits for another kind of GPU"
 			}
 			return reason

@@ -19,7 +19,7 @@ type Exclusion struct {
 func (pl *Placer) Exclusions(t *state.Task) [5]Exclusion {
 	var overLimit []int
 	if !t.IsParked() {
-		overLimit = pl.overcharge(t).ForbiddenGPUs()
+		overLimit = pl.overLimitGPUs(t)
 	} else if p := t.CurrentLease.Parts[0]; pl.needsOriginalGPUs(t) {
 		overLimit = slices.DeleteFunc(slices.Clone(pl.HostAt(p.Host).GPUs), p.HeldBeforeParking)
 	}
@@ -69,12 +69,13 @@ func (pl *Placer) ForbiddenLentGPUs(t *state.Task) (gpus []int) {
 // got them, or if its guaranteed quota would let it preempt that task. Otherwise another tenant could defeat a
 // reservation or a guarantee by parking tasks.
 func (pl *Placer) OverridesClaim(t, lender *state.Task) bool {
-	name := lender.Tenant()
+	name := pl.Quota.PartyOf(lender.Tenant())
 	isAboveGuarantee := pl.Quota.Charged(name).WholeGPUMilli > pl.Pools.ProtectedFrom(t, name)
 	if lender.HasLostClaim() {
 		isAboveGuarantee = !pl.Pools.WithinGuarantee(lender)
 	}
-	return lender.Backfill.For == t.ID || isAboveGuarantee && !lender.NonPreemptible() && pl.Pools.WithinGuarantee(t)
+	mayBePreempted := !lender.NonPreemptible() && !pl.Quota.AreMates(lender.Tenant(), t.Tenant())
+	return lender.Backfill.For == t.ID || isAboveGuarantee && mayBePreempted && pl.Pools.WithinGuarantee(t)
 }
 
 // KeepsLentGPUs reports whether t, if it started on parts, would hold another task's lent GPUs without being a borrower.
@@ -100,5 +101,10 @@ func (pl *Placer) needsOriginalGPUs(t *state.Task) bool {
 	original := t.CurrentLease.Parts[0].OriginalParts()
 	// Drop the task's claim on its old GPUs until this returns, and check whether as many new ones fit the limit.
 	defer pl.Quota.ChargeWithUndo(t.Tenant(), state.GPUsOnly(original), -1)()
-	return pl.Quota.Overcharge(t.Tenant(), original[0].Milli()).Reason.Code != ""
+	for entry := range pl.Quota.Levels(t.Tenant()) {
+		if pl.Quota.Overcharge(entry, original[0].Milli()).Reason.Code != "" {
+			return true
+		}
+	}
+	return false
 }

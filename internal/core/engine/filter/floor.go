@@ -219,7 +219,7 @@ func (pl *Placer) ShortfallByKind(t *state.Task, parts []work.Part) (milli int) 
 	if !pl.Quota.AnyGuarantee() {
 		return 0
 	}
-	except := []string{t.Tenant()}
+	except := []string{pl.Quota.PartyOf(t.Tenant())}
 	if pl.Pools.HasFloor(t.Pool) { // The models have their guarantee in the floor, whichever kind that is on.
 		except = append(except, work.ModelsTenant)
 	}

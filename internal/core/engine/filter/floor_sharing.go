@@ -171,7 +171,7 @@ func (pl *Placer) startsBeside(t, worker *state.Task, rest work.Slice) bool {
 		return false
 	}
 	defer pl.SuspendOwnReservation(t)()
-	overLimit := pl.overcharge(t).ForbiddenGPUs()
+	overLimit := pl.overLimitGPUs(t)
 	otherFloorGPUs := state.Without(pl.forbiddenFloorGPUs(t), rest.GPU)
 	defer pl.HideFromPlacement(slices.Concat(overLimit, pl.BookedGPUs(t), pl.ForbiddenLentGPUs(t), otherFloorGPUs))()
 

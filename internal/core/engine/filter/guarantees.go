@@ -41,9 +41,9 @@ func (gu *Guarantees) WhyForbidden(t *state.Task, parts []work.Part) work.Reason
 	if reason == "" {
 		return work.Reason{}
 	}
-	return work.WaitGuarantee.Reasonf("it cannot be preempted, so it may use only its tenant's guaranteed quota (%g GPUs) and "+
+	return work.WaitGuarantee.Reasonf("it cannot be preempted, so it may use only its %s's guaranteed quota (%g GPUs) and "+
 		"GPUs that are guaranteed to no one; %s",
-		state.MilliToGPUs(gu.quota.Guarantee(t.Tenant())), reason)
+		gu.quota.PartyWord(t.Tenant()), state.MilliToGPUs(gu.quota.Guarantee(t.Tenant())), reason)
 }
 
 // WhyForbiddenBySize is WhyForbidden for a task that has no placement yet, using only its size. It skips the check if

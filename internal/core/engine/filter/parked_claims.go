@@ -71,16 +71,16 @@ func (pl *Placer) originalGPUsComeFree(t *state.Task) bool {
 	})
 }
 
-// whyQuotaKeptForWake keeps a queued task from the quota that a waking task of its tenant needs. Without its claim, that
+// whyQuotaKeptForWake keeps a queued task from the quota that a waking task of its tenant or team needs. Without its claim, that
 // task is no longer charged for its GPUs, so the tenant's own sweep could pass it again and again.
-func (pl *Placer) whyQuotaKeptForWake(t *state.Task, needMilli int) work.Reason {
-	if needMilli == 0 || !t.IsQueued() || t.IsPreempting() {
+func (pl *Placer) whyQuotaKeptForWake(entry string, t *state.Task, needMilli int) work.Reason {
+	if needMilli == 0 || len(pl.Leases.ParkedTasksByGPU) == 0 || !t.IsQueued() || t.IsPreempting() {
 		return work.Reason{}
 	}
-	limit := quota.Allowance(pl.Quota.LimitMilli(t.Tenant()))
-	left := limit - pl.Quota.Usage(t.Tenant()).Milli - needMilli
+	limit := quota.Allowance(pl.Quota.LimitMilli(entry))
+	left := limit - pl.Quota.Usage(entry).Milli - needMilli
 	wouldBeShort := func(parked *state.Task) bool {
-		if parked.Tenant() != t.Tenant() || !parked.WakeRequested || !parked.HasLostClaim() {
+		if !pl.Quota.Covers(entry, parked.Tenant()) || !parked.WakeRequested || !parked.HasLostClaim() {
 			return false
 		}
 		milli := pl.MinMilli(parked)
@@ -88,7 +88,7 @@ func (pl *Placer) whyQuotaKeptForWake(t *state.Task, needMilli int) work.Reason 
 	}
 	for _, parked := range pl.Leases.ParkedTasksByGPU { // map order is irrelevant: any one is enough
 		if slices.ContainsFunc(parked, wouldBeShort) {
-			return work.WaitLimit.Reasonf("what is left of the quota limit of tenant %s is kept for a parked task that is waking", t.Tenant())
+			return work.WaitLimit.Reasonf("what is left of the quota limit of %s is kept for a parked task that is waking", work.DescribeHolder(entry))
 		}
 	}
 	return work.Reason{}

@@ -36,6 +36,8 @@ type Placer struct {
 	Pools      *state.PoolStore
 	Leases     *state.LeaseStore
 	Guarantees *Guarantees
+
+	wide wideTasks
 }
 
 // NewPlacer takes the stores and components that it uses.
@@ -48,7 +50,7 @@ func NewPlacer(s *state.Stores, g *Guarantees) *Placer {
 func (pl *Placer) Query(t *state.Task) placement.Query {
 	q := placement.Query{Pool: t.Pool.Name, Tenant: t.Tenant(), Party: t.Party(), Request: t.Request()}
 	if pl.Quota.HasLimits(q.Tenant) {
-		q.BlockedModels = pl.Quota.ExhaustedModels(q.Tenant, pl.MinMilli(t))
+		q.BlockedModels = pl.exhaustedModels(t)
 	}
 	if t.Pool.MustLeaveCPUAndMemForGPUs(t.Spec) {
 		q.HostReserve = pl.cpuAndMemKeptForGPUs

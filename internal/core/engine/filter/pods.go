@@ -33,8 +33,8 @@ func (pl *Placer) BudgetsInTheWay(t *state.Task) []work.TaskID {
 
 // isBorrowerFor reports whether a lease is preemptible, and above the guaranteed quota that its tenant holds against t.
 func (pl *Placer) isBorrowerFor(t *state.Task, l *state.Lease) bool {
-	return !l.OwningTask.NonPreemptible() && l.Tenant() != t.Tenant() &&
-		pl.Quota.Charged(l.Tenant()).BlockedMilli > pl.Pools.ProtectedFrom(t, l.Tenant())
+	return !l.OwningTask.NonPreemptible() && !pl.Quota.SameParty(l.Tenant(), t.Tenant()) &&
+		pl.Quota.Charged(pl.Quota.PartyOf(l.Tenant())).BlockedMilli > pl.Pools.ProtectedFrom(t, l.Tenant())
 }
 
 // AwaitedTermination is LastTermination for the GPUs that are reserved for a task, or else for those that it would fit

@@ -5,10 +5,11 @@ import (
 
 	"github.com/gpupool/gpupool/internal/core/engine/quota"
 	"github.com/gpupool/gpupool/internal/core/engine/state"
+	"github.com/gpupool/gpupool/internal/core/placement"
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// This file checks the limits that can block a task even though capacity is free: the limits of its tenant and its
+// This file checks the limits that can block a task even though capacity is free: the limits of its tenant, team and
 // array, and the guaranteed quotas of other tenants.
 //
 // A parked task is suspended and has lent its GPUs until it wakes. Those GPUs still count against its tenant's limit.
@@ -29,7 +30,7 @@ func (pl *Placer) WhyBlocked(t *state.Task) work.Reason {
 	return pl.Guarantees.WhyForbiddenBySize(t)
 }
 
-// WhyOverLimit says which limit of its tenant or array stops a queued task, if any.
+// WhyOverLimit says which limit of its tenant, team or array stops a queued task, if any.
 func (pl *Placer) WhyOverLimit(t *state.Task) work.Reason {
 	if tenant := pl.Quota.Tenant(t.Tenant()); tenant != nil && tenant.FillsDisk && !t.Spec.IsExternalLease() {
 		return work.WaitLimit.Reasonf("the server's disk is short of space, and the logs of tenant %s take the most: its tasks wait "+
@@ -37,94 +38,173 @@ func (pl *Placer) WhyOverLimit(t *state.Task) work.Reason {
 	}
 	// OnEndOf is set for an on-end command (a hook that runs after another task ends). Those have a concurrency limit
 	// even in a tenant without limits.
-	if t.OnEndOf != 0 || pl.Quota.HasLimits(t.Tenant()) {
-		if reason := pl.whyOverQuota(t); reason.Code != "" {
+	if t.OnEndOf != 0 || pl.Quota.HasOwnLimits(t.Tenant()) {
+		if reason := pl.whyOverQuota(t.Tenant(), t); reason.Code != "" {
 			return reason
 		}
 	}
+	if reason := pl.whyOverTeamQuota(t); reason.Code != "" {
+		return reason
+	}
+	return pl.whyArrayIsFull(t)
+}
+
+func (pl *Placer) whyArrayIsFull(t *state.Task) work.Reason {
 	if a := pl.Arrays[t.Array]; a != nil && a.Limit > 0 && a.Running >= a.Limit {
 		return work.WaitLimit.Reasonf("%d tasks of array %d are running, and its limit is %d", a.Running, t.Array, a.Limit)
 	}
 	return work.Reason{}
 }
 
-// whyOverQuota says which quota of its tenant stops t, if any. It checks, in order:
-//   - the tenant's overall limits;
-//   - the quota set aside for the tenant's tasks that are preempting others, or waking;
+// whyOverQuota says which quota of t's tenant or team stops it, if any. Besides whyNoneLeft, it checks:
 //   - the limits by GPU model;
-//   - the GPU limit, including GPUs that the tenant is charged for but does not hold;
-//   - the GPU limit, applied to the GPUs that the tenant's CPU and memory use would leave unusable.
-func (pl *Placer) whyOverQuota(t *state.Task) work.Reason {
+//   - the GPU limit, including GPUs that the entry is charged for but does not hold;
+//   - the GPU limit, applied to the GPUs that the entry's CPU and memory use would leave unusable.
+func (pl *Placer) whyOverQuota(entry string, t *state.Task) work.Reason {
 	need := pl.DemandOf(t)
-	if reason := pl.Quota.WhyOverLimit(t.Tenant(), need); reason.Code != "" {
+	if reason := pl.whyNoneLeft(entry, t, need); reason.Code != "" {
+		return reason
+	}
+	if reason := pl.whyOverAllModelLimits(entry, t, need.Milli); reason.Code != "" || need.Milli == 0 {
+		return reason
+	}
+
+	// If the limit rules out some GPUs, it blocks the task unless the task fits on the others.
+	if over := pl.overcharge(entry, t); over.ForbidsAny() {
+		if q := pl.Query(t); !over.MayLeaveRoom(&q) || pl.Find(t, q) == nil {
+			return over.Reason
+		}
+	}
+	return pl.whyStrandsGPUs(entry, t, need)
+}
+
+// whyNoneLeft checks an entry's overall limits, and what is set aside for its tasks that are preempting others, or waking, or
+// wider than t.
+func (pl *Placer) whyNoneLeft(entry string, t *state.Task, need quota.Usage) work.Reason {
+	if reason := pl.Quota.WhyOverLimit(entry, need); reason.Code != "" {
 		return reason
 	}
 
 	// Quota that pending preemptors need is set aside. Otherwise a victim could restart on the quota that it has just
 	// released.
 	preemptorOutranksTask := func(r *state.Reservation) bool { return r.Preempts() && pl.Tasks[r.Task].MayPreemptByPriority(t) }
-	pending := pl.Pools.PendingDemand(t)
-	if pending != (quota.Usage{}) && // Other tasks of the tenant are waiting for their victims to leave.
+	pending := pl.Pools.PendingDemandOf(entry, t)
+	if pending != (quota.Usage{}) && // Other tasks of the entry are waiting for their victims to leave.
 		(slices.ContainsFunc(t.Pool.Reservations, preemptorOutranksTask) || // One of them could preempt t.
-			pl.Quota.WhyOverLimit(t.Tenant(), need.Plus(pending)).Code != "") { // t and they would exceed a limit together.
-		return work.WaitLimit.Reasonf("what is left of the quota limit of tenant %s is kept for tasks that are preempting others",
-			t.Tenant())
+			pl.Quota.WhyOverLimit(entry, need.Plus(pending)).Code != "") { // t and they would exceed a limit together.
+		return work.WaitLimit.Reasonf("what is left of the quota limit of %s is kept for tasks that are preempting others",
+			work.DescribeHolder(entry))
 	}
 
-	if reason := pl.whyQuotaKeptForWake(t, need.Milli); reason.Code != "" {
+	if reason := pl.whyQuotaKeptForWake(entry, t, need.Milli); reason.Code != "" {
 		return reason
 	}
+	return pl.whyKeptForWideTask(entry, t, "" /* key */, need.Milli)
+}
 
-	// One candidate model within its limit is enough.
-	var reason work.Reason
+func (pl *Placer) whyStrandsGPUs(entry string, t *state.Task, need quota.Usage) work.Reason {
+	return pl.Quota.WhyStrandsGPUs(entry, pl.Quota.Charged(entry), pl.Quota.Demand(t.Pool.Name, need))
+}
+
+// whyOverAllModelLimits finds nothing if one candidate model is within its limits. For a team, that means the member's too.
+func (pl *Placer) whyOverAllModelLimits(entry string, t *state.Task, milli int) (reason work.Reason) {
+	if !pl.Quota.HasModelLimits(entry) {
+		return reason
+	}
 	for _, m := range pl.Cluster.CandidateModels(t.Pool.Name, t.Request()) {
-		reason = pl.Quota.WhyOverModelLimit(t.Tenant(), pl.Cluster.ModelAt(m).Key, need.Milli)
-		if reason.Code == "" {
+		key := pl.Cluster.ModelAt(m).Key
+		if work.IsTeam(entry) && pl.Quota.WhyOverModelLimit(t.Tenant(), key, milli).Code != "" {
+			continue
+		}
+		if reason = pl.whyOverModelLimit(entry, t, key, milli); reason.Code == "" {
 			break
 		}
 	}
-	if reason.Code != "" || need.Milli == 0 {
-		return reason
-	}
-
-	// If the limit rules out some GPUs, it blocks the task unless the task fits on the others.
-	if over := pl.overcharge(t); over.ForbidsAny() {
-		if q := pl.Query(t); !over.MayLeaveRoom(&q) || pl.Find(t, q) == nil {
-			return over.Reason
-		}
-	}
-	return pl.Quota.WhyStrandsGPUs(t.Tenant(), pl.Quota.Charged(t.Tenant()), pl.Quota.Demand(t.Pool.Name, need))
+	return reason
 }
 
-// overcharge tells on which GPUs t would take its tenant over its quota limit. That matters only if the tenant
-// is charged for more than it holds, as for parked tasks; otherwise the other checks suffice.
-func (pl *Placer) overcharge(t *state.Task) quota.Overcharge {
+func (pl *Placer) whyOverModelLimit(entry string, t *state.Task, key string, milli int) work.Reason {
+	if reason := pl.Quota.WhyOverModelLimit(entry, key, milli); reason.Code != "" {
+		return reason
+	}
+	return pl.whyKeptForWideTask(entry, t, key, milli)
+}
+
+// WhyModelExhausted says which limit by GPU model keeps t off every GPU of the model with this key, if any.
+func (pl *Placer) WhyModelExhausted(t *state.Task, key string) work.Reason {
+	milli := pl.MinMilli(t)
+	reason := pl.Quota.WhyOverModelLimit(t.Tenant(), key, milli)
+	if team := pl.Quota.TeamOf(t.Tenant()); reason.Code == "" && pl.Quota.HasModelLimits(team) && len(pl.ownBookedGPUs(t)) == 0 {
+		return pl.whyOverModelLimit(team, t, key, milli)
+	}
+	return reason
+}
+
+// exhaustedModels returns the models for which there is a WhyModelExhausted. It is nil without limits by model.
+func (pl *Placer) exhaustedModels(t *state.Task) placement.ModelSet {
+	if !pl.Quota.HasModelLimits(t.Tenant()) && !pl.Quota.HasModelLimits(pl.Quota.TeamOf(t.Tenant())) {
+		return nil
+	}
+	out := placement.ModelSet{}
+	for n, m := range pl.Cluster.Models() {
+		if pl.WhyModelExhausted(t, m.Model.Key).Code != "" {
+			out[n] = true
+		}
+	}
+	return out
+}
+
+// overLimitGPUs lists the GPUs on which a queued task would exceed a limit of its tenant or team.
+func (pl *Placer) overLimitGPUs(t *state.Task) []int {
+	return append(pl.overcharge(t.Tenant(), t).ForbiddenGPUs(), pl.overTeamLimitGPUs(t)...)
+}
+
+// overcharge tells on which GPUs t would take its tenant or team over a quota limit. That matters only if the entry is
+// charged for more than it holds, as for parked tasks; otherwise the other checks suffice.
+func (pl *Placer) overcharge(entry string, t *state.Task) quota.Overcharge {
 	// For example, a tenant with 2 GPUs in use and 1 lent by a parked task holds 2000 thousandths of a GPU, but is
 	// charged for 3000.
-	if name := t.Tenant(); pl.Quota.HasLimits(name) && pl.Quota.Charged(name).BlockedOrLentMilli > pl.Quota.Usage(name).Milli {
-		return pl.Quota.Overcharge(name, pl.MinMilli(t))
+	if pl.Quota.HasOwnLimits(entry) && pl.Quota.Charged(entry).BlockedOrLentMilli > pl.Quota.Usage(entry).Milli {
+		return pl.Quota.Overcharge(entry, pl.MinMilli(t))
 	}
 	return quota.Overcharge{}
 }
 
 // WhyPlacementForbidden explains which quota limit or guarantee would be violated by allocating parts to t.
 func (pl *Placer) WhyPlacementForbidden(t *state.Task, parts []work.Part) work.Reason {
-	if reason := pl.Quota.WhyPartsOverLimit(t.Tenant(), parts); reason.Code != "" {
-		return reason
+	for entry := range pl.Quota.Levels(t.Tenant()) {
+		if reason := pl.whyPartsOverLimit(entry, t, parts); reason.Code != "" {
+			return reason
+		}
 	}
 	return pl.Guarantees.WhyForbidden(t, parts)
 }
 
-// WhyWakeForbidden explains which limit keeps a parked task from resuming on its original GPUs, even after its tenant's
+func (pl *Placer) whyPartsOverLimit(entry string, t *state.Task, parts []work.Part) work.Reason {
+	if work.IsTeam(entry) && pl.isOnOwnBooking(t, parts) {
+		return work.Reason{}
+	}
+	return pl.Quota.WhyPartsOverLimit(entry, parts)
+}
+
+// WhyWakeForbidden explains which limit keeps a parked task from resuming on its original GPUs, even after its party's
 // other tasks have left them. A parked task is still charged for those GPUs, so this happens only if a limit was
 // lowered, or if its claim has ended.
 func (pl *Placer) WhyWakeForbidden(t *state.Task) work.Reason {
-	original := t.CurrentLease.Parts[0].OriginalParts()
-	// Subtract what the tenant's other tasks hold on those GPUs, since t would replace them.
-	for i, s := range original[0].Slices {
-		original[0].Slices[i].Milli -= pl.Quota.HeldOn(t.Tenant(), s.GPU)
+	// Subtract what the entry's other tasks hold on those GPUs, since t would replace them.
+	addedTo := func(entry string) []work.Part {
+		original := t.CurrentLease.Parts[0].OriginalParts()
+		for i, s := range original[0].Slices {
+			original[0].Slices[i].Milli -= pl.Quota.HeldOn(entry, s.GPU)
+		}
+		return original
 	}
-	return pl.WhyPlacementForbidden(t, original)
+	for entry := range pl.Quota.Levels(t.Tenant()) {
+		if reason := pl.whyPartsOverLimit(entry, t, addedTo(entry)); reason.Code != "" {
+			return reason
+		}
+	}
+	return pl.Guarantees.WhyForbidden(t, addedTo(t.Tenant()))
 }
 
 // MayGrow reports whether limits allow a running task to grow by milli thousandths of a GPU. One of them is the

@@ -24,7 +24,7 @@ func (pr *Preemptor) noteShieldedBorrowers() {
 	}
 	t := pr.Task
 	for _, l := range pr.leases.ByKey { // map order is irrelevant: a maximum
-		if v := l.OwningTask; v.Loan == state.QuotaLoan && v.Pool == t.Pool && v.Tenant() != t.Tenant() && l.RunningSteadily() {
+		if v := l.OwningTask; v.Loan == state.QuotaLoan && v.Pool == t.Pool && !pr.quota.SameParty(v.Tenant(), t.Tenant()) && l.RunningSteadily() {
 			pr.borrowersShieldedUntil = max(pr.borrowersShieldedUntil, t.MayPreemptAt(v))
 		}
 	}
@@ -53,7 +53,7 @@ func (pr *Preemptor) reclaimAsLastResort() (recall.Plan, bool) {
 	// DeleteFunc removes from the list those that stay in force.
 	overridable := pr.SuspendReservations(slices.DeleteFunc(slices.Clone(t.Pool.Reservations), func(r *state.Reservation) bool {
 		owner := pr.Tasks[r.Task]
-		return !r.Preempts() || owner.Tenant() == t.Tenant() || pr.pools.WithinGuarantee(owner)
+		return !r.Preempts() || pr.quota.SameParty(owner.Tenant(), t.Tenant()) || pr.pools.WithinGuarantee(owner)
 	}))
 	pr.LastResort = true
 	plan, ok := pr.ChooseVictims()
@@ -69,17 +69,18 @@ func (pr *Preemptor) reclaimAsLastResort() (recall.Plan, bool) {
 	return plan, ok
 }
 
-// QuotasAllow reports whether the victims' tenants are above their guaranteed quotas by enough to lose them all.
+// QuotasAllow reports whether the victims' parties are above their guaranteed quotas by enough to lose them all.
 func (pr *Preemptor) QuotasAllow(victims []recall.Victim) bool {
-	byTenant := map[string][][]work.Part{}
+	byParty := map[string][][]work.Part{}
 	for _, v := range victims {
 		if !v.UnprotectedByQuota {
-			byTenant[v.Tenant] = append(byTenant[v.Tenant], v.Parts)
+			party := pr.quota.PartyOf(v.Tenant)
+			byParty[party] = append(byParty[party], v.Parts)
 		}
 	}
-	for tenant, lost := range byTenant { // map order is irrelevant: the result is a boolean
-		protected := pr.pools.ProtectedFrom(pr.Task, tenant) + pr.pools.HandoverMilli(tenant)
-		if !pr.quota.MayPreempt(tenant, protected, lost, pr.blockingUsage, pr.LastResort) {
+	for party, lost := range byParty { // map order is irrelevant: the result is a boolean
+		protected := pr.pools.ProtectedFrom(pr.Task, party) + pr.pools.HandoverMilli(party)
+		if !pr.quota.MayPreempt(party, protected, lost, pr.blockingUsage, pr.LastResort) {
 			return false
 		}
 	}
@@ -103,7 +104,7 @@ func (pr *Preemptor) blockingUsage(charge quota.Charge, slack int) int {
 	r := t.Request()
 	if r.GPUs > 0 { // The preemptor needs whole GPUs.
 		usage = charge.WholeGPUMilli
-	} else if pr.quota.Charged(t.Tenant()).WholeGPUMilli < pr.quota.Guarantee(t.Tenant()) {
+	} else if pr.quota.Charged(pr.quota.PartyOf(t.Tenant())).WholeGPUMilli < pr.quota.Guarantee(t.Tenant()) {
 		// It needs a fraction, and its own tenant is on fewer GPUs than it is guaranteed.
 		usage = charge.WholeGPUMilli - slack
 	}

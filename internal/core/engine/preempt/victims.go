@@ -308,7 +308,7 @@ func (pr *Preemptor) considerByEntitlement(v *state.Task, c *recall.Candidate) b
 // a notebook that wakes repeatedly could keep v from ever finishing.
 func (pr *Preemptor) hasLentTo(v *state.Task) bool {
 	l := v.CurrentLease
-	if v.PreemptionCount > 0 && v.Tenant() != pr.Task.Tenant() && !pr.WithinGuarantee && pr.quota.Headroom(v.Tenant()) >= 0 {
+	if v.PreemptionCount > 0 && !pr.isOwnParty(v) && !pr.WithinGuarantee && pr.quota.Headroom(v.Tenant()) >= 0 {
 		return false
 	}
 	claimed := func(g *placement.GPU) bool { return slices.Contains(pr.leases.ParkedTasksByGPU[g.Number], pr.Task) }
@@ -347,7 +347,11 @@ func (pr *Preemptor) hasClaimOn(v *state.Task) bool {
 	if pr.regainsFloor && pr.pools.YieldsToSuccessor(v) && !pr.mayBeDownFor(pr.Task, v.NewestLease.Parts[0].Host) {
 		return true
 	}
-	return (pr.reclaimsLoan && pr.Borrows(v.CurrentLease)) || (pr.WithinGuarantee && v.Tenant() != pr.Task.Tenant())
+	return (pr.reclaimsLoan && pr.Borrows(v.CurrentLease)) || (pr.WithinGuarantee && !pr.isOwnParty(v))
+}
+
+func (pr *Preemptor) isOwnParty(v *state.Task) bool {
+	return pr.quota.SameParty(v.Tenant(), pr.Task.Tenant())
 }
 
 // crowdingCost steers a parkable preemptor away from hosts that already have many parkable tasks. A parked task can

@@ -104,14 +104,14 @@ func (q *Ledger) NeedsRoundingUp(tenant, pool string, need Usage) bool {
 }
 
 func (q *Ledger) within(guarantee int, tenant, pool string, need Usage) bool {
-	current := q.Charged(tenant)
+	current := q.Charged(q.PartyOf(tenant))
 	added := q.Demand(pool, need)
 	return added.BlockedMilli > 0 && current.BlockedMilli+added.BlockedMilli <= Allowance(guarantee) &&
 		!exceeds(current.CPUAsGPUMilli, added.CPUAsGPUMilli, guarantee) &&
 		!exceeds(current.MemoryAsGPUMilli, added.MemoryAsGPUMilli, guarantee)
 }
 
-// MayPreempt reports whether a tenant's guaranteed quota allows preempting all of these victims, each given as its
+// MayPreempt reports whether a party's guaranteed quota allows preempting all of these victims, each given as its
 // allocations. The tenant must still be above its guarantee before the last victim goes, so that two tenants never
 // preempt each other in a loop. It may end up below its guarantee only if allowBelow is set.
 //

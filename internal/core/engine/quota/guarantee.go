@@ -7,7 +7,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// Guarantee is a tenant's guaranteed quota, in thousandths of a GPU. If the guarantees of all tenants add up to more
+// Guarantee is the guaranteed quota of a tenant's party, in thousandths of a GPU. If the guarantees of all parties add up to more
 // than the cluster has, they are reduced; see reduceGuarantees.
 func (q *Ledger) Guarantee(tenant string) int {
 	if q.guaranteed == 0 || q.tenants[tenant] == nil {
@@ -16,12 +16,12 @@ func (q *Ledger) Guarantee(tenant string) int {
 	if q.inForce == nil {
 		q.inForce, q.roundedUp = reduceGuarantees(q.tenants, q.guaranteed, q.capacity())
 	}
-	return q.inForce[tenant]
+	return q.inForce[q.PartyOf(tenant)]
 }
 
 // IsReduced reports whether a tenant's guaranteed quota is less than what was set.
 func (q *Ledger) IsReduced(tenant string) bool {
-	t := q.tenants[tenant]
+	t := q.tenants[q.PartyOf(tenant)]
 	return t != nil && q.Guarantee(tenant) < int(t.GuaranteeGPUs*1000)
 }
 
@@ -29,7 +29,7 @@ func (q *Ledger) IsReduced(tenant string) bool {
 // guarantees, these amounts can add up to more than the cluster, so a claim that was rounded up is weaker; see Protected.
 func (q *Ledger) Claimable(tenant string) int {
 	guarantee := q.Guarantee(tenant) // This brings roundedUp up to date.
-	return max(guarantee, q.roundedUp[tenant])
+	return max(guarantee, q.roundedUp[q.PartyOf(tenant)])
 }
 
 // ClaimableBy is Claimable for a task of some width. A tenant that divides a tie may always round up for one task that
@@ -42,7 +42,7 @@ func (q *Ledger) ClaimableBy(tenant string, taskMilli int) int {
 }
 
 func (q *Ledger) mostClaimable(tenant string) int {
-	if q.IsReduced(tenant) && int(q.tenants[tenant].GuaranteeGPUs*1000)%1000 == 0 { // Only a tie makes a fraction of that.
+	if q.IsReduced(tenant) && int(q.tenants[q.PartyOf(tenant)].GuaranteeGPUs*1000)%1000 == 0 { // Only a tie makes a fraction of that.
 		return max(roundUp(q.Guarantee(tenant)), q.Claimable(tenant))
 	}
 	return q.Claimable(tenant)
@@ -58,7 +58,7 @@ func (q *Ledger) Protected(holder, claimant string, roundedUp bool) int {
 	switch {
 	case roundedUp:
 		return roundUp(q.Claimable(holder))
-	case q.IsRoundedUp(holder) && q.Charged(claimant).WholeGPUMilli >= q.Guarantee(claimant):
+	case q.IsRoundedUp(holder) && q.Charged(q.PartyOf(claimant)).WholeGPUMilli >= q.Guarantee(claimant):
 		return q.Claimable(holder) // The holder could claim any further GPU of the claimant back.
 	}
 	return q.Guarantee(holder)
@@ -67,9 +67,17 @@ func (q *Ledger) Protected(holder, claimant string, roundedUp bool) int {
 // AnyGuarantee reports whether any tenant has a guaranteed quota.
 func (q *Ledger) AnyGuarantee() bool { return q.guaranteed > 0 }
 
-// AnyGuaranteeBut reports whether a tenant other than the named one has a guaranteed quota.
+// ClaimableByAll is the sum of Claimable over all parties.
+func (q *Ledger) ClaimableByAll() (milli int) {
+	for name := range q.parties() { // map order is irrelevant: a sum of whole numbers
+		milli += q.Claimable(name)
+	}
+	return milli
+}
+
+// AnyGuaranteeBut reports whether a party other than the named one has a guaranteed quota.
 func (q *Ledger) AnyGuaranteeBut(tenant string) bool {
-	for name := range q.tenants { // map order is irrelevant: any will do
+	for name := range q.parties() { // map order is irrelevant: any will do
 		if name != tenant && q.Claimable(name) > 0 {
 			return true
 		}
@@ -92,7 +100,7 @@ func (q *Ledger) InvalidateGuarantees() { q.inForce, q.roundedUp = nil, nil }
 // Headroom is how much more a tenant can take within its guaranteed quota, in thousandths of a GPU. Everything that it
 // blocks for other tenants counts as taken. The result is negative if the tenant is borrowing.
 func (q *Ledger) Headroom(tenant string) int {
-	guarantee, blocked := q.Guarantee(tenant), q.Charged(tenant).BlockedMilli
+	guarantee, blocked := q.Guarantee(tenant), q.Charged(q.PartyOf(tenant)).BlockedMilli
 	if blocked <= Allowance(guarantee) {
 		return max(guarantee-blocked, 0)
 	}
@@ -101,12 +109,12 @@ func (q *Ledger) Headroom(tenant string) int {
 
 // HasHeadroom reports whether a tenant can take milli more within its guaranteed quota.
 func (q *Ledger) HasHeadroom(tenant string, milli int) bool {
-	return q.Charged(tenant).BlockedMilli+milli <= Allowance(q.Guarantee(tenant))
+	return q.Charged(q.PartyOf(tenant)).BlockedMilli+milli <= Allowance(q.Guarantee(tenant))
 }
 
 // UnusedGuarantees is how much the tenants together could still claim by their guaranteed quotas.
 func (q *Ledger) UnusedGuarantees() (milli int) {
-	for name := range q.tenants { // map order is irrelevant: a sum of whole numbers
+	for name := range q.parties() { // map order is irrelevant: a sum of whole numbers
 		milli += max(q.Headroom(name), 0)
 	}
 	return milli
@@ -115,7 +123,7 @@ func (q *Ledger) UnusedGuarantees() (milli int) {
 // UnusedGuaranteesOn is how much tenants could still claim on the GPU model with this key, within their limits on it. That
 // includes what they hold of other models, because the GPUs that they free there do not serve their next request for this one.
 func (q *Ledger) UnusedGuaranteesOn(key string, except ...string) (milli int) {
-	for name, t := range q.tenants { // map order is irrelevant: a sum of whole numbers
+	for name, t := range q.parties() { // map order is irrelevant: a sum of whole numbers
 		if t.GuaranteeGPUs == 0 || slices.Contains(except, name) {
 			continue
 		}
@@ -139,7 +147,8 @@ const (
 
 // NonPreemptibleUsage tracks the capacity that preemption cannot reclaim: bookings (advance reservations) and the
 // allocations of non-preemptible tasks. Guaranteed quotas are enforced by preemption, so this usage must leave enough
-// capacity for all of them. In the comments below, what a tenant holds is only its non-preemptible usage.
+// capacity for all of them. In the comments below, a tenant stands for its party, and what it holds is only its
+// non-preemptible usage.
 //
 // All amounts are in thousandths of a GPU. CPU and memory are converted at the hosts' ratio: with 16 cores per GPU,
 // 8 cores count as 500.
@@ -167,6 +176,7 @@ func (q *Ledger) NewNonPreemptibleUsage() *NonPreemptibleUsage {
 // Add records a booking or a non-preemptible allocation of a tenant. Add bookings first, so that a task running on
 // booked GPUs is not counted twice.
 func (p *NonPreemptibleUsage) Add(tenant string, part work.Part) {
+	tenant = p.ledger.PartyOf(tenant)
 	adds, part := p.uncovered(tenant, part)
 	for resource, milli := range adds {
 		p.held[resource][tenant] += milli
@@ -187,7 +197,7 @@ func (p *NonPreemptibleUsage) Add(tenant string, part work.Part) {
 // whole GPU is already held by that tenant, or by a tenant that has no guaranteed quota.
 func (p *NonPreemptibleUsage) Covers(tenant string, gpu int) bool {
 	owner, hasOwner := p.wholeGPUOwner[gpu]
-	return hasOwner && (owner == tenant || p.ledger.Guarantee(owner) == 0)
+	return hasOwner && (owner == p.ledger.PartyOf(tenant) || p.ledger.Guarantee(owner) == 0)
 }
 
 // uncovered returns what an allocation adds to the usage of each resource, and the allocation without the slices that
@@ -210,6 +220,7 @@ func (p *NonPreemptibleUsage) UsesGPU(gpu int) bool { return len(p.tenantsOn[gpu
 //
 // For example, with 8 GPUs, of which 2 are guaranteed to this tenant and 4 to others, the tenant may hold 4.
 func (p *NonPreemptibleUsage) WhyCannotAdd(tenant string, parts []work.Part, unavailable int) string {
+	tenant = p.ledger.PartyOf(tenant)
 	var needs [3]int
 	newGPUs := map[int]bool{}
 	for _, part := range parts {
@@ -283,7 +294,7 @@ func (p *NonPreemptibleUsage) whyTooFewWholeGPUs(tenant string, nonPreemptibleGP
 // unit. For example, a tenant that holds 1000 of its guaranteed 2500 adds 1500 with a unit of 1, and 1000 with a unit
 // of 1000 (whole GPUs).
 func (p *NonPreemptibleUsage) guaranteedToOthers(except string, held map[string]int, unit int) (sum int) {
-	for name := range p.ledger.tenants { // map order is irrelevant: a sum of whole numbers
+	for name := range p.ledger.parties() { // map order is irrelevant: a sum of whole numbers
 		if name != except {
 			sum += max(p.ledger.Guarantee(name)-held[name], 0) / unit * unit
 		}
@@ -294,7 +305,7 @@ func (p *NonPreemptibleUsage) guaranteedToOthers(except string, held map[string]
 // owedToRoundedUp is the part of guaranteedToOthers that consists of the fractions of tenants that round up. They take
 // turns on the GPUs that they divide. If each had to leave the others' fractions, none could use such a GPU whole.
 func (p *NonPreemptibleUsage) owedToRoundedUp(except string, held map[string]int) (sum int) {
-	for name := range p.ledger.tenants { // map order is irrelevant: a sum of whole numbers
+	for name := range p.ledger.parties() { // map order is irrelevant: a sum of whole numbers
 		if name != except && p.ledger.mostClaimable(name) > p.ledger.Guarantee(name) {
 			sum += max(p.ledger.Guarantee(name)-held[name], 0) % 1000
 		}
@@ -304,7 +315,7 @@ func (p *NonPreemptibleUsage) owedToRoundedUp(except string, held map[string]int
 
 // CanGuarantee reports whether the cluster has room for all guaranteed quotas if that of a tenant were milli.
 func (q *Ledger) CanGuarantee(tenant string, milli int) bool {
-	for name := range q.tenants { // map order is irrelevant: a sum of whole numbers
+	for name := range q.parties() { // map order is irrelevant: a sum of whole numbers
 		if name != tenant {
 			milli += q.Guarantee(name)
 		}

@@ -9,7 +9,7 @@ import (
 )
 
 // A scheduling pass checks the limits of every queued task. So this file looks only at the GPUs that a tenant holds, until
-// a caller needs the list of the others.
+// a caller needs the list of the others. A tenant here may be a team.
 
 // Overcharge says which limits a tenant's charge would exceed with one more task. GPUs that are already charged in full
 // remain available to that task. It is valid until the tenant's usage changes.
@@ -34,9 +34,9 @@ func (q *Ledger) Overcharge(tenant string, milli int) Overcharge {
 		}
 		if charged := q.chargedOn(tenant, kind); charged+milli > Allowance(limitMilli) && (milli > 0 || charged > roundUp(limitMilli)) {
 			over.kinds = append(over.kinds, kind)
-			over.Reason = work.WaitLimit.Reasonf("with this task, tenant %s would keep %g GPUs or more from others, "+
+			over.Reason = work.WaitLimit.Reasonf("with this task, %s would keep %g GPUs or more from others, "+
 				"and its quota limit is %g; a GPU counts whole if it is shared without MIG, or lent by a parked task",
-				tenant, gpus(charged+milli), shown(limit))
+				holder(tenant), gpus(charged+milli), shown(limit))
 		}
 	}
 	if len(limits.LimitModels) > 0 {
@@ -73,7 +73,9 @@ func isOfKind(g *placement.GPU, kind string) bool {
 
 // countsWhole reports whether the tenant may reclaim the GPU, as when its parked task has lent it, or has a share of it that
 // keeps other tenants off.
-func (use gpuUse) countsWhole(isTrusted bool) bool { return use.claims > 0 || use.shares > 0 && !isTrusted }
+func (use gpuUse) countsWhole(isTrusted bool) bool {
+	return use.claims > 0 || use.shares > 0 && !isTrusted
+}
 
 func (over Overcharge) forbids(g *placement.GPU) bool {
 	q := over.ledger

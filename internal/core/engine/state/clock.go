@@ -11,7 +11,7 @@ import (
 //
 //   - One that a duration is measured from or to, such as a task's start or a lease's expiry, is shifted by the step. So
 //     the duration counts only time that has passed.
-//   - An appointment stays: a booking, a start time, a deadline, the expiry of a token.
+//   - An appointment stays: a booking, a start time, a deadline, the expiry of a token or of a temporary quota.
 //   - A record of the past stays, such as the times of an ended task.
 //
 // TestEveryTimeIsShiftedOrStays finds a field that is none of these.

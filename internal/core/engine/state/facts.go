@@ -31,6 +31,8 @@ type (
 	TenantSet               = quota.TenantSet
 	DefaultsSet             = quota.DefaultsSet
 	TenantRemoved           = quota.TenantRemoved
+	TeamSet                 = quota.TeamSet
+	TeamRemoved             = quota.TeamRemoved
 	TokenSet                = registry.TokenSet
 	TokenRemoved            = registry.TokenRemoved
 	ModelDefinitionSet      = registry.ModelDefinitionSet
@@ -362,6 +364,7 @@ func (PutAtRisk) Kind() string { return "task.at_risk" }
 
 // FactTypes maps each kind of fact to its type. taskFields maps a type to the index of its Task or Owner.Task field.
 var FactTypes, taskFields = indexFacts(
+	TeamSet{}, TeamRemoved{},
 	PoolSet{}, TenantSet{}, DefaultsSet{}, TenantRemoved{}, TokenSet{}, TokenRemoved{}, ModelLearned{}, HostJoined{},
 	HostInfoReplaced{}, HostAvailabilityChanged{}, HostPoolChanged{}, GPUHealthChanged{}, HostSharingChanged{},
 	Faulted{}, ReleaseRequested{}, Submitted{}, HoldChanged{}, Checkpointed{}, ReservationSet{}, ScaleOutRequested{},

@@ -31,7 +31,7 @@ const (
 
 // HasFloor reports whether a pool has models, and no admin has turned their floor off.
 func (ps *PoolStore) HasFloor(p *Pool) bool {
-	return p.Floor != nil && ps.Quota.Tenant(work.ModelsTenant) != nil && !ps.Quota.Tenant(work.ModelsTenant).ZeroGuarantee
+	return p.Floor != nil && ps.Quota.InForce(work.ModelsTenant) != nil && !ps.Quota.InForce(work.ModelsTenant).ZeroGuarantee
 }
 
 // FloorIsGuaranteed reports whether an admin has guaranteed GPUs to the models.

@@ -39,10 +39,12 @@ func (pt *PassTriggers) Observe(f Fact) {
 		pt.requestPassForState(f)
 	case HoldChanged, ReservationSet, SizeSet: // its queue position or reservation changes
 		pt.pools.RequestPass(pt.Tasks[TaskOf(f)].Pool)
+		pt.requestPassForTeam(pt.Tasks[TaskOf(f)])
 	case SpecChanged:
 		p := pt.Tasks[f.Task].Pool
 		pt.pools.RequestPass(p)
 		pt.pools.RequestPass(cmp.Or(pt.pools.ByName[f.Pool], p))
+		pt.requestPassForTeam(pt.Tasks[f.Task])
 	case Placed:
 		if f.ResumedFromEpoch != 0 { // A parked task resumes.
 			pt.requestPassForHost(f.Parts[0].Host) // its parked lease releases host memory
@@ -111,10 +113,18 @@ func (pt *PassTriggers) requestPassForState(f StateChanged) {
 		f.State == work.Queued || // It returns to the queue.
 		(a != nil && a.Limit > 0) { // It frees a slot under its array's concurrency limit.
 		pt.pools.RequestPass(t.Pool)
+		pt.requestPassForTeam(t)
 	}
 	// The task stops counting against its tenant's limits. One of them caps concurrent on-end commands, the tasks
 	// that run when another task (OnEndOf) has ended.
 	if t.CurrentLease != nil && (t.OnEndOf != 0 || pt.quota.HasLimits(t.Tenant())) {
+		pt.pools.requestPassForTenant(t.Tenant())
+	}
+}
+
+// requestPassForTeam handles a change of a queued task for which its team's limit may be kept, in any pool.
+func (pt *PassTriggers) requestPassForTeam(t *Task) {
+	if pt.quota.LimitedTeamOf(t.Tenant()) != "" {
 		pt.pools.requestPassForTenant(t.Tenant())
 	}
 }

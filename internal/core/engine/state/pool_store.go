@@ -376,10 +376,10 @@ func (*PoolStore) RestartPass(p *Pool) { p.PassRestarts++ }
 // MarkScheduled notes that a pool's queue has been considered as it is now.
 func (*PoolStore) MarkScheduled(p *Pool) { p.NeedsPass, p.Arrivals = false, p.Arrivals[:0] }
 
-// requestPassForTenant requests a pass in every pool where a tenant waits, since quotas span pools.
+// requestPassForTenant requests a pass in every pool where a tenant's party waits, since quotas span pools.
 func (ps *PoolStore) requestPassForTenant(name string) {
 	for _, p := range ps.All {
-		if p.Shares.Waiting(name) > 0 {
+		if p.Shares.PartyWaits(name) {
 			ps.RequestPass(p)
 		}
 	}

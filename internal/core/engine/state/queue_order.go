@@ -189,12 +189,12 @@ func (ps *PoolStore) headStart(p *Pool, tenant string) work.Time {
 	return headStart
 }
 
-// standing returns a tenant's fair-share class and head start, as they would be if it held extraMilli more. What it
+// standing returns the fair-share class and head start of a tenant's party, as they would be if it held extraMilli more. What it
 // holds counts at once. Past usage alone would leave a new sweep ahead of its colleagues for hours.
 func (ps *PoolStore) standing(p *Pool, tenant string, extraMilli int) (class int, headStart work.Time) {
 	used, entitled, effective := p.Shares.FairShare(ps.Now, tenant)
 	capacity, _, _ := ps.Cluster.Capacity(p.Name)
-	held := float64(p.Shares.HeldBy(tenant)+extraMilli) / float64(max(capacity, 1))
+	held := float64(p.Shares.HeldByParty(tenant)+extraMilli) / float64(max(capacity, 1))
 	if !ps.IgnoresHeldGPUs { // The benchmarks' baselines rank by past usage alone.
 		used = max(used, held)
 	}
@@ -208,30 +208,32 @@ func (ps *PoolStore) Rank(p *Pool) func(*queue.SubQueue, queue.Item) queue.Rank 
 	return ps.RankAssuming(p, nil)
 }
 
-// RankAssuming is like Rank, but as if each tenant held as much more as extraMilli says.
+// RankAssuming is like Rank, but as if each tenant and team held as much more as extraMilli says.
 func (ps *PoolStore) RankAssuming(p *Pool, extraMilli map[string]int) func(*queue.SubQueue, queue.Item) queue.Rank {
 	return func(subQueue *queue.SubQueue, item queue.Item) queue.Rank {
-		return ps.rank(ps.Tasks, p, &subQueue.SubQueueKey, item, extraMilli[subQueue.Tenant])
+		return ps.rank(ps.Tasks, p, &subQueue.SubQueueKey, item, extraMilli)
 	}
 }
 
-// RankOf is the rank of one task, as if its tenant held extraMilli more. The task need not have been submitted, but it
-// must have its SubQueueKey and Item.
-func (ps *PoolStore) RankOf(t *Task, extraMilli int) queue.Rank {
+// RankOf is the rank of one task, by RankAssuming. The task need not have been submitted, but it must have its SubQueueKey
+// and Item.
+func (ps *PoolStore) RankOf(t *Task, extraMilli map[string]int) queue.Rank {
 	return ps.rank(taskIndex{t.ID: t}, t.Pool, &t.SubQueueKey, t.Item, extraMilli)
 }
 
 // rank takes an index and not a task, because most ranks need no look-up.
-func (ps *PoolStore) rank(tasks taskIndex, p *Pool, subQueue *queue.SubQueueKey, item queue.Item, extraMilli int) queue.Rank {
+func (ps *PoolStore) rank(tasks taskIndex, p *Pool, subQueue *queue.SubQueueKey, item queue.Item, extra map[string]int) queue.Rank {
+	ownMilli, extraMilli := extra[subQueue.Tenant], extra[ps.Quota.PartyOf(subQueue.Tenant)]
 	class, headStart := ps.standing(p, subQueue.Tenant, extraMilli)
-	if class == queue.BelowShare && ps.exceedsShare(p, subQueue, extraMilli) && ps.Now < tasks[item.ID].DemotionEnd() {
+	if class == queue.BelowShare && ps.exceedsShare(p, subQueue, ownMilli) && ps.Now < tasks[item.ID].DemotionEnd() {
 		class = queue.ExceedsShare
 	}
+	inTeam := p.Shares.ClassInTeam(ps.Now, subQueue.Tenant, ownMilli)
 	switch {
 	case subQueue.NegatedWokenTaskID < 0:
-		class = queue.Woken
+		class, inTeam = queue.Woken, 0
 	case p.Floor != nil && ps.inheritsGPUs(tasks[item.ID]):
-		return queue.Rank{Class: queue.Guaranteed, SortKey: math.MinInt64, ID: item.ID}
+		return queue.Rank{Class: queue.Guaranteed, InTeam: math.MinInt, SortKey: math.MinInt64, ID: item.ID}
 	case p.Floor != nil && ps.WithinFloor(tasks[item.ID]):
 		class = queue.Guaranteed
 	case ps.Quota.Claimable(subQueue.Tenant) > 0 && ps.WithinGuaranteeAfter(tasks[item.ID], extraMilli):
@@ -239,24 +241,25 @@ func (ps *PoolStore) rank(tasks taskIndex, p *Pool, subQueue *queue.SubQueueKey,
 		if ps.ClaimIsRoundedUp(tasks[item.ID]) {
 			used, entitled, _ := p.Shares.FairShare(ps.Now, subQueue.Tenant)
 			class, headStart = queue.RoundedUp, queue.StrictHeadStart(used, entitled)
+			inTeam = 0 // Otherwise it would outweigh the turns that the parties take.
 		}
 	case p.Floor != nil && ps.AboveFloor(tasks[item.ID]):
 		class = queue.AboveFloor
 	case subQueue.Priority == work.High && tasks[item.ID].HasRestrictedPriority():
-		class = queue.RestrictedHigh
+		class, inTeam = queue.RestrictedHigh, 0
 	}
-	return queue.Rank{Class: class, SortKey: item.SortKey - headStart, ID: item.ID}
+	return queue.Rank{Class: class, InTeam: inTeam, SortKey: item.SortKey - headStart, ID: item.ID}
 }
 
-// exceedsShare reports whether a sub-queue's task is too wide for what is left of its tenant's fair share. That share is
-// rounded up to whole GPUs, so one GPU always fits.
+// exceedsShare reports whether a sub-queue's task is too wide for what is left of its party's fair share. That share is
+// rounded up to whole GPUs, so one GPU always fits. What team mates hold does not count, or their sweep would keep it demoted.
 func (ps *PoolStore) exceedsShare(p *Pool, subQueue *queue.SubQueueKey, extraMilli int) bool {
 	r := subQueue.Request
 	beyondOneGPU := r.Members*(1000*r.GPUs+r.Milli+r.QuotaOnlyMilli) - 1000
 	if beyondOneGPU <= 0 {
 		return false
 	}
-	class, _ := ps.standing(p, subQueue.Tenant, extraMilli+beyondOneGPU)
+	class, _ := ps.standing(p, subQueue.Tenant, extraMilli+beyondOneGPU-p.Shares.HeldByMates(subQueue.Tenant))
 	return class == queue.AboveShare
 }
 
@@ -284,7 +287,7 @@ func (t *Task) HasRestrictedPriority() bool {
 }
 
 // RanksBefore reports whether one task of a pool's queue is ahead of another.
-func (ps *PoolStore) RanksBefore(t, o *Task) bool { return ps.RankOf(t, 0).Before(ps.RankOf(o, 0)) }
+func (ps *PoolStore) RanksBefore(t, o *Task) bool { return ps.RankOf(t, nil).Before(ps.RankOf(o, nil)) }
 
 // MayTakeReservationOf reports whether t may take the GPUs of r, another task's backfill reservation. Ranking higher is
 // not enough: a sweep's rank rises as its task ends, so it would take each GPU straight back.
@@ -326,9 +329,9 @@ func (ps *PoolStore) HasRightOver(t, owner *Task) bool {
 		lentReservedGPUs := t.Backfill.For != owner.ID && !t.MustNotPass(owner) &&
 			AnyGPU(owner.Reservation().Parts, t.CurrentLease.Parts[0].HeldBeforeParking)
 		return lentReservedGPUs || ps.WithinGuarantee(t)
-	case t.Tenant() == owner.Tenant():
-		// Within a tenant, t must be more urgent, or the guaranteed quota must cover both tasks, or it could cover only t.
-		isMoreUrgent := t.MoreUrgentThan(owner) && t.HasRestrictedPriority() == owner.HasRestrictedPriority()
+	case ps.Quota.SameParty(t.Tenant(), owner.Tenant()):
+		// t must be a more urgent task of the same tenant, or the guaranteed quota must cover both tasks, or it could cover only t.
+		isMoreUrgent := t.Tenant() == owner.Tenant() && t.MoreUrgentThan(owner) && t.HasRestrictedPriority() == owner.HasRestrictedPriority()
 		return outranks || isMoreUrgent || ps.WithinGuaranteeAfter(t, ps.MinMilli(owner)) || ps.passesOwnGang(t, owner)
 	case ps.ClaimIsRoundedUp(t) && ps.WithinGuarantee(owner):
 		return false
@@ -344,6 +347,6 @@ func (ps *PoolStore) passesOwnGang(t, gang *Task) bool {
 	if gang.Reservation() == nil || gangIsMoreUrgent || !ps.WithinGuarantee(t) || ps.MinMilli(gang) <= ps.claimableBy(gang) {
 		return false
 	}
-	isOthers := func(l *Lease) bool { return l.Tenant() != t.Tenant() && ps.Blocks(l, gang) }
+	isOthers := func(l *Lease) bool { return !ps.Quota.SameParty(l.Tenant(), t.Tenant()) && ps.Blocks(l, gang) }
 	return AnyGPU(gang.Reservation().Parts, func(g int) bool { return slices.ContainsFunc(ps.LeasesOnGPU(g), isOthers) })
 }

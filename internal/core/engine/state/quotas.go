@@ -42,11 +42,16 @@ func Demand(r work.Request, milli int) quota.Usage {
 	return quota.Usage{Milli: milli, CPUMilli: n * r.CPUMilli, MemMiB: n * r.MemMiB, Running: 1}
 }
 
-// PendingDemand is what the other tasks of t's tenant will use once their victims have left.
-func (ps *PoolStore) PendingDemand(t *Task) (sum quota.Usage) {
+// PendingDemand is what the other tasks of t's party will use once their victims have left.
+func (ps *PoolStore) PendingDemand(t *Task) quota.Usage {
+	return ps.PendingDemandOf(ps.Quota.PartyOf(t.Tenant()), t)
+}
+
+// PendingDemandOf is PendingDemand for t's tenant or team.
+func (ps *PoolStore) PendingDemandOf(entry string, t *Task) (sum quota.Usage) {
 	for _, p := range ps.All {
 		for _, r := range p.Reservations {
-			if o := ps.Tasks[r.Task]; r.Preempts() && o != t && o.Tenant() == t.Tenant() {
+			if o := ps.Tasks[r.Task]; r.Preempts() && o != t && ps.Quota.Covers(entry, o.Tenant()) {
 				sum = sum.Plus(ps.DemandOf(o))
 			}
 		}

@@ -26,9 +26,7 @@ func (r *Reservation) IsOpen(now work.Time) bool { return now < r.OpenUntil }
 
 // MayPass reports whether t may use the GPUs of first's reservation while that is open.
 func (en *Env) MayPass(t, first *Task) bool {
-	shares := first.Pool.Shares
-	hasUsedMore := shares.UsedPerWeight(en.Now, t.Tenant()) > shares.UsedPerWeight(en.Now, first.Tenant())
-	return t != first && en.RunsToCompletion(t) && !hasUsedMore
+	return t != first && en.RunsToCompletion(t) && !first.Pool.Shares.HasUsedMore(en.Now, t.Tenant(), first.Tenant())
 }
 
 // IsOpenToAll reports whether the batch jobs of every tenant may use a reservation's GPUs.

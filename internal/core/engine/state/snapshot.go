@@ -31,6 +31,7 @@ type SmallState struct {
 	Demand   []placement.Demand `json:"demand,omitempty"`
 	Tenants  []work.Tenant      `json:"tenants"`
 	Defaults work.Tenant        `json:"tenant_defaults,omitzero"`
+	Teams    []work.Tenant      `json:"teams,omitempty"`
 	inventory.Devices
 	CopyRates  map[string]elastic.CopyRate `json:"copy_rates,omitempty"`
 	Accounts   []quota.AccountState        `json:"accounts,omitempty"`

@@ -35,6 +35,8 @@ const (
 	TTLStopwatches                // the clocks that count queue time against TTLs are started or stopped
 	Begin                         // a task's start time has come
 	ClaimEnd                      // the next claim of a parked task ends; it has no Owner
+	OverrideEnd                   // a temporary quota ends; it has no Owner
+	KeptLimitReview               // a team's limit may no longer be kept for a wide task; it has no Owner
 )
 
 // Timer is a deadline. Owner says what it applies to, normally a task, a lease or a gang member. The kinds Resize,
@@ -97,7 +99,7 @@ func (q *Heap) Pop() Timer {
 // Shift follows a step of the clock. The timers of appointments stay.
 func (q *Heap) Shift(by time.Duration) {
 	for i, t := range q.timers {
-		if t.Kind != Booking && t.Kind != Begin {
+		if t.Kind != Booking && t.Kind != Begin && t.Kind != OverrideEnd {
 			work.Shift(by, &q.timers[i].At)
 		}
 	}

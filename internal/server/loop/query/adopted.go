@@ -96,17 +96,13 @@ func (r Reader) PendingReasons(ids []work.TaskID) map[work.TaskID]string {
 	return out
 }
 
-// Headroom returns a namespace's tenant, and the thousandths of a GPU left under its quota limit.
+// Headroom returns a namespace's tenant, and the thousandths of a GPU left under its quota limit and its team's.
 // Without a limit, milli is math.MaxInt.
 func (r Reader) Headroom(namespace string) (tenant string, milli int) {
 	st := r.lock()
 	defer st.Unlock()
 	tenant = st.TenantOf(namespace)
-	milli = math.MaxInt
-	if t, _ := st.Tenant(tenant); t.LimitGPUs > 0 {
-		milli = int(t.LimitGPUs*1000) - st.Usage(tenant).Milli
-	}
-	return tenant, milli
+	return tenant, st.MilliLeftUnderLimits(tenant)
 }
 
 // WithinGuarantee reports whether a tenant's guaranteed quota has room for some more thousandths of GPUs.

@@ -19,20 +19,10 @@ func (r Reader) Tenants(scope Scope, after string) (out []apitype.Tenant) {
 			continue
 		}
 		index[t.Name] = len(out)
-		x := apitype.Tenant{
-			Name:       t.Name,
-			LimitGPUs:  t.LimitGPUs,
-			Guarantee:  t.GuaranteeGPUs,
-			MaxWaiting: t.MaxWaiting,
-			MaxRunning: t.MaxRunning,
-			Weight:     cmp.Or(t.Weight, 1),
-			Tokens:     tokens[t.Name],
-			HeldGPUs:   float64(st.Usage(t.Name).Milli) / 1000,
-			Configured: t.Source.IsInFile(),
-		}
-		x.Limits, x.Held = st.resourcesOf(t)
-		if gpus, reduced := st.GuaranteeInForce(t.Name); reduced {
-			x.ReducedGuarantee = &gpus
+		x := st.quotaOf(t)
+		x.Tokens = tokens[t.Name]
+		if scope.All {
+			x.TeamProblem = st.WhyOutsideTeam(t.Name)
 		}
 		if t.Name == work.ModelsTenant {
 			for _, p := range st.Pools() {
@@ -43,17 +33,90 @@ func (r Reader) Tenants(scope Scope, after string) (out []apitype.Tenant) {
 		}
 		out = append(out, x)
 	}
+	st.countTasks(out, func(tenant string) (int, bool) { i, ok := index[tenant]; return i, ok })
+	return out
+}
+
+// Teams is Tenants for the teams. A tenant's scope has its own team.
+func (r Reader) Teams(scope Scope, after string) (out []apitype.Tenant) {
+	st := r.lock()
+	defer st.Unlock()
+	index := map[string]int{}
+	for _, t := range st.Teams() {
+		if name := work.TeamName(t.Name); t.Name > after && (scope.All || name == st.TeamOf(scope.Tenant)) {
+			index[name] = len(out)
+			out = append(out, st.quotaOf(t))
+		}
+	}
+	if len(out) > 0 {
+		st.countTasks(out, func(tenant string) (int, bool) { i, ok := index[st.TeamOf(tenant)]; return i, ok })
+	}
+	return out
+}
+
+// WhyCannotBeListed is engine.Engine.WhyCannotBeListed.
+func (r Reader) WhyCannotBeListed(tenant, team string) string {
+	st := r.lock()
+	defer st.Unlock()
+	return st.WhyCannotBeListed(tenant, team)
+}
+
+// quotaOf describes a tenant or a team, without counting its tasks.
+func (st *State) quotaOf(stored work.Tenant) apitype.Tenant {
+	t := stored.InForce()
+	x := apitype.Tenant{
+		Name:       t.Name,
+		Team:       t.Team,
+		LimitGPUs:  t.LimitGPUs,
+		Guarantee:  t.GuaranteeGPUs,
+		MaxWaiting: t.MaxWaiting,
+		MaxRunning: t.MaxRunning,
+		Weight:     cmp.Or(t.Weight, 1),
+		HeldGPUs:   float64(st.Usage(t.Name).Milli) / 1000,
+		Configured: t.Source.IsInFile(),
+	}
+	x.Limits, x.Held = st.resourcesOf(t)
+	if gpus, reduced := st.GuaranteeInForce(t.Name); reduced && t.Team == "" {
+		x.ReducedGuarantee = &gpus
+	}
+	if end := stored.NextOverrideEnd(); end != 0 {
+		x.Until, x.Then = new(end.Std()), st.specOf(stored.After(end))
+	}
+	return x
+}
+
+// specOf returns the settings in force, and when they next change.
+func (st *State) specOf(stored work.Tenant) *apitype.TenantSpec {
+	t := stored.InForce()
+	spec := &apitype.TenantSpec{
+		LimitGPUs:  t.LimitGPUs,
+		Guarantee:  t.GuaranteeGPUs,
+		MaxWaiting: t.MaxWaiting,
+		MaxRunning: t.MaxRunning,
+		Weight:     cmp.Or(t.Weight, 1),
+	}
+	spec.Limits, _ = st.resourcesOf(t)
+	if !work.IsTeam(t.Name) {
+		spec.Team = &t.Team
+	}
+	if end := stored.NextOverrideEnd(); end != 0 {
+		spec.Until = new(end.Std())
+	}
+	return spec
+}
+
+// countTasks counts each queued and running task in the row that rowOf has for its tenant.
+func (st *State) countTasks(rows []apitype.Tenant, rowOf func(tenant string) (int, bool)) {
 	for t := range st.TasksAfter(0) {
-		i, ok := index[t.Tenant()]
+		i, ok := rowOf(t.Tenant())
 		switch {
 		case !ok, t.IsQueued() && st.AboveFloor(t): // Its tenant is not listed, or it only wishes for spare GPUs.
 		case t.IsQueued():
-			out[i].Waiting++
+			rows[i].Waiting++
 		case t.Lease() != nil:
-			out[i].Running++
+			rows[i].Running++
 		}
 	}
-	return out
 }
 
 // resourcesOf returns a tenant's limits and usage of GPU models, CPU and memory, or nil if it has no such limits.
