@@ -103,7 +103,7 @@ func (c *Client) SetMode(ctx context.Context, pool, mode string) (apitype.Pool, 
 // days, by pool.
 type ReportQuery struct {
 	From, To string // first and last day in UTC, inclusive, such as "2026-11-30"
-	By       string // "pool" (default), "tenant" or "day"
+	By       string // "pool" (default), "tenant", "team", "kind" or "day"
 }
 
 // Report returns the GPU hours that were allocated, and those that static allocation would have needed

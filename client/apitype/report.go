@@ -9,7 +9,7 @@ type Report struct {
 	To    string      `json:"to" doc:"Last day, inclusive" example:"2026-11-30"`
 	Since time.Time   `json:"since" doc:"Start of the period: the start of the first day, or of accounting if that is later"`
 	Until time.Time   `json:"until" doc:"End of the period: the end of the last day, or the last recorded time if that is earlier"`
-	By    string      `json:"by" enum:"pool,tenant,day,kind"`
+	By    string      `json:"by" enum:"pool,tenant,day,kind,team"`
 	Rows  []ReportRow `json:"rows" nullable:"false"`
 	Total ReportRow   `json:"total" doc:"Total of everything that the caller may see"`
 
@@ -27,6 +27,7 @@ type Report struct {
 // whole GPUs. A parked task is suspended and its GPUs are lent, until it is woken.
 type ReportRow struct {
 	Pool   string  `json:"pool,omitempty"`
+	Team   string  `json:"team,omitempty" doc:"The tenant's team at the time. A row with a team and no tenant is the total of its members"`
 	Tenant string  `json:"tenant,omitempty"`
 	Kind   string  `json:"kind,omitempty" doc:"GPU model; unknown for the hours from before 0.14.0"`
 	Day    string  `json:"day,omitempty" example:"2026-11-01"`

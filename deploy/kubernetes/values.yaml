@@ -39,7 +39,7 @@ testAfterSync: false
 # Let the server try a held Job's pod in a dry run, for which it needs the right to create pods in all namespaces. An admission
 # policy confines that right to dry runs. Without it, such a Job is queued by its template.
 probePods: true
-# The configuration, as in config.example.yaml. A change of tenants or models needs no restart.
+# The configuration, as in config.example.yaml. A change of tenants, teams or models needs no restart.
 settings: {}
 # Files that the configuration refers to, by their names in /etc/gpupool.
 files: {}

@@ -209,6 +209,24 @@ tests:
               summary: Tenant t has queued tasks but holds 1 GPUs, below its guaranteed quota.
               runbook_url: https://github.com/gpupool/gpupool/blob/main/docs/monitoring.md#gpupoolquotastarved
 
+  - name: a team waits for what it is guaranteed
+    interval: 1m
+    input_series:
+      - series: 'gpupool_team_held_gpus{job="gpupool", instance="g:1", team="vision"}'
+        values: '1x30'
+      - series: 'gpupool_team_guaranteed_gpus{job="gpupool", instance="g:1", team="vision"}'
+        values: '4x30'
+      - series: 'gpupool_team_waiting_tasks{job="gpupool", instance="g:1", team="vision"}'
+        values: '3x30'
+    alert_rule_test:
+      - alertname: GpupoolQuotaStarved
+        eval_time: 25m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: gpupool, instance: "g:1", team: vision}
+            exp_annotations:
+              summary: Team vision has queued tasks but holds 1 GPUs, below its guaranteed quota.
+              runbook_url: https://github.com/gpupool/gpupool/blob/main/docs/monitoring.md#gpupoolquotastarved
+
   - name: slices are not freed for twenty minutes
     interval: 1m
     input_series:

@@ -97,11 +97,13 @@ groups:
           runbook_url: https://github.com/gpupool/gpupool/blob/main/docs/monitoring.md#gpupoolnoleader
 
       - alert: GpupoolQuotaStarved # for: what a reclaim may take, min_runtime and a grace
-        expr: (gpupool_tenant_held_gpus < gpupool_tenant_guaranteed_gpus) and on (job, instance, tenant) (gpupool_tenant_waiting_tasks > 0)
+        expr: |
+          (gpupool_tenant_held_gpus < gpupool_tenant_guaranteed_gpus) and on (job, instance, tenant) (gpupool_tenant_waiting_tasks > 0)
+          or (gpupool_team_held_gpus < gpupool_team_guaranteed_gpus) and on (job, instance, team) (gpupool_team_waiting_tasks > 0)
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: Tenant {{ $labels.tenant }} has queued tasks but holds {{ $value }} GPUs, below its guaranteed quota.
+          summary: '{{ with $labels.team }}Team {{ . }}{{ else }}Tenant {{ $labels.tenant }}{{ end }} has queued tasks but holds {{ $value }} GPUs, below its guaranteed quota.'
           runbook_url: https://github.com/gpupool/gpupool/blob/main/docs/monitoring.md#gpupoolquotastarved
 
       - alert: GpupoolSlicesOverdue

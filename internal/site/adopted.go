@@ -54,6 +54,8 @@ type Queue interface {
 	QueuedWorkers() map[work.TaskID]work.Request
 	// Headroom returns the tenant of a namespace, and the thousandths of GPUs that its quota limit still allows.
 	Headroom(namespace string) (tenant string, milli int)
+	// TeamHeadroom is Headroom for the team of a namespace's tenant, which is "" if there is none.
+	TeamHeadroom(namespace string) (team string, milli int)
 	// SetNodeSets defines named sets of hosts. Call it before submitting requests that refer to them.
 	SetNodeSets(ctx context.Context, sets map[string][]string) error
 	// SetPodRules replaces the rules that preemption respects, by work.Spec.AdoptedWorkload. Call it before submitting

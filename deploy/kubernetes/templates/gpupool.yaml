@@ -7,8 +7,10 @@
 {{- fail "several replicas need settings.journal.url, and the files installation and admin.token, in files or in existingSecret: see docs/kubernetes.md" }}
 {{- end }}
 {{- $modelSecrets := list }}
+{{- $guaranteed := dict }}
+{{- $teamOf := dict }}
 {{- /* values.schema.json cannot express these errors, and a first install runs no check. */}}
-{{- range $list := list "tenants" "models" }}
+{{- range $list := list "tenants" "teams" "models" }}
 {{- $seen := dict "" true }}
 {{- range $i, $entry := get $.Values.settings $list | default list }}
 {{- $x := dict }}
@@ -18,7 +20,18 @@
 {{- $_ := set $seen $name true }}
 {{- range $x.secrets }}{{ $modelSecrets = append $modelSecrets (toString . | splitList "=" | last) }}{{ end }}
 {{- if and (float64 $x.limit_gpus) (gt (float64 $x.guarantee_gpus) (float64 $x.limit_gpus)) }}
-{{- fail (printf "settings.tenants[%d].guarantee_gpus: expected at most limit_gpus (%v), got %v" $i $x.limit_gpus $x.guarantee_gpus) }}
+{{- fail (printf "settings.%s[%d].guarantee_gpus: expected at most limit_gpus (%v), got %v" $list $i $x.limit_gpus $x.guarantee_gpus) }}
+{{- end }}
+{{- if and (eq $list "tenants") (float64 $x.guarantee_gpus) }}{{ $_ := set $guaranteed $name $x.guarantee_gpus }}{{ end }}
+{{- range $member := $x.members }}
+{{- $member = toString $member }}
+{{- if hasPrefix "@" $member }}
+{{- else if hasKey $guaranteed $member }}
+{{- fail (printf "settings.teams[%d].members: tenant %s has a guaranteed quota of its own, which a member of a team cannot have: move its guarantee_gpus (%v) to team %s" $i $member (get $guaranteed $member) $name) }}
+{{- else if ne (get $teamOf $member | default $name) $name }}
+{{- fail (printf "settings.teams[%d].members: tenant %s is already in team %s, and can be in only one" $i $member (get $teamOf $member)) }}
+{{- end }}
+{{- $_ := set $teamOf $member $name }}
 {{- end }}
 {{- end }}
 {{- end }}
@@ -77,8 +90,8 @@
 {{- /* Only with Parallel does a rollback replace a pod that never became ready. The field is immutable, so an existing value stays. */}}
 {{- $_ := set $x.spec "podManagementPolicy" (dig "spec" "podManagementPolicy" "Parallel" (lookup "apps/v1" "StatefulSet" "gpupool" "gpupool")) }}
 {{- $_ := set (first $pod.containers) "image" ($.Values.image | default (printf "gpupool:%s" ($.Chart.AppVersion | default "latest"))) }}
-{{- /* The server reloads tenants and models by itself. Any other change restarts it. */}}
-{{- $_ := set $x.spec.template.metadata "annotations" (dict "gpupool.dev/settings" (list (omit $.Values.settings "tenants" "models") $.Values.files | toJson | sha256sum)) }}
+{{- /* The server reloads tenants, teams and models by itself. Any other change restarts it. */}}
+{{- $_ := set $x.spec.template.metadata "annotations" (dict "gpupool.dev/settings" (list (omit $.Values.settings "tenants" "teams" "models") $.Values.files | toJson | sha256sum)) }}
 {{- /* Existing Secrets join the settings in /etc/gpupool. One that a model lacks must not keep the server from starting. */}}
 {{- $sources := list }}
 {{- with $.Values.existingSecret }}{{ $sources = append $sources (dict "secret" (dict "name" .)) }}{{ end }}

@@ -48,6 +48,22 @@ func (a *app) floorProblem(ctx context.Context) string {
 	return t.FloorProblem
 }
 
+// quotasWithTeams lists the teams and the tenants. It is empty on any error, because there may be no server.
+func (a *app) quotasWithTeams(ctx context.Context) []apitype.Tenant {
+	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
+	defer cancel()
+	api, err := a.Connect()
+	if err != nil {
+		return nil
+	}
+	teams, err := api.Teams(ctx)
+	if err != nil {
+		return nil
+	}
+	tenants, _ := api.Tenants(ctx)
+	return append(teams, tenants...)
+}
+
 func (a *app) doctorCmd() *cobra.Command {
 	var s serveFlags
 	var reportFile string
@@ -105,7 +121,7 @@ func (a *app) runDoctor(c *cobra.Command, s *serveFlags, runTests bool, reportFi
 	if err != nil {
 		return err
 	}
-	r.AddServer(doctor.Server{Unmatched: a.unmatched(c.Context(), o.Config)})
+	r.AddServer(doctor.Server{Unmatched: a.unmatched(c.Context(), o.Config), Quotas: a.quotasWithTeams(c.Context())})
 	var runErr error // It comes last, because a report is wanted most when something has gone wrong.
 	if runTests {
 		runErr = a.runGPUTests(c.Context(), &r)

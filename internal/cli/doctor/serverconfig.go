@@ -4,6 +4,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/cli/format"
 	"github.com/gpupool/gpupool/internal/core/work"
 )
@@ -17,6 +18,8 @@ type Server struct {
 	Namesake string // "user" or "group", if one is named like the models' tenant and no admin has configured its own
 
 	Unmatched []string // the rules that name a kind, tenant or group which this machine lacks
+
+	Quotas []apitype.Tenant // the running server's teams and tenants
 
 	CertificateExpires time.Time
 	CredentialsRefused bool   // by the Kubernetes API server
@@ -34,6 +37,7 @@ func (r *Report) AddServer(s Server) {
 	for _, warning := range s.Unmatched {
 		r.add("gpupool", "rules", warn("%s", format.Printable(warning)))
 	}
+	r.addTeams(s.Quotas)
 	if s.Namesake != "" {
 		r.add("gpupool", "tenants", warn("the %[1]s %[2]s is named like the built-in tenant, so its tasks belong to the tenant %[3]s: "+
 			"set its quotas under that name in the configuration's tenants, or rename the %[1]s", s.Namesake, work.ModelsTenant, work.NamesakeTenant))

@@ -49,7 +49,7 @@ type moneySaved struct {
 	PerMonth  float64  `json:"money_per_month"`
 }
 
-var groupings = []string{"pool", "tenant", "day", "kind"}
+var groupings = []string{"pool", "tenant", "day", "kind", "team"}
 
 func (a *app) reportCmd() *cobra.Command {
 	var r reportFlags
@@ -92,7 +92,7 @@ what is not counted. The web UI plots them under Usage.`,
 	f := c.Flags()
 	f.StringVar(&r.since, "since", "30d", "first day, such as 2026-11-01, or a number of days including today")
 	f.StringVar(&r.To, "until", "", "last day, inclusive (default today)")
-	f.StringVar(&r.By, "by", "pool", "group rows by pool, tenant, day, or kind (of GPU, for each tenant)")
+	f.StringVar(&r.By, "by", "pool", "group rows by pool, tenant, team, day, or kind (of GPU, for each tenant)")
 	f.Float64Var(&r.price, "price", 0, "price per GPU hour; 0 omits costs")
 	f.StringVar(&r.currency, "currency", "USD", "currency label for --price")
 	cmdenv.CompleteFlagValues(c, "by", groupings...)
@@ -154,8 +154,12 @@ func savingsTable(w io.Writer, s *savings, wide bool) {
 	if s.ReclaimableGPUs > 0 {
 		fmt.Fprintf(w, "Reclaimable now: %d GPU(s) that keep models warm until a task wants them.\n", s.ReclaimableGPUs)
 	}
-	fmt.Fprintln(w, s.summaryLines()[0]) // The headline goes above the table, and the other lines below it.
-	if s.empty() {
+	if s.empty() && s.By == "team" && len(s.Rows) > 0 {
+		fmt.Fprintln(w, "None of your own tasks had a GPU in this period.")
+	} else {
+		fmt.Fprintln(w, s.summaryLines()[0]) // The headline goes above the table, and the other lines below it.
+	}
+	if s.empty() && (s.By != "team" || len(s.Rows) == 0) {
 		return
 	}
 	var rows [][]string
@@ -200,16 +204,22 @@ func (s *savings) head(wide bool) []string {
 
 // keyColumns names the columns that tell the rows apart.
 func (s *savings) keyColumns() string {
-	if s.By == "kind" {
+	switch s.By {
+	case "kind":
 		return "tenant kind"
+	case "team":
+		return "team tenant"
 	}
 	return s.By
 }
 
 // keyOf returns a row's cells for keyColumns.
 func (s *savings) keyOf(x apitype.ReportRow) []string {
+	if s.By == "team" && x.Team+x.Tenant != "" {
+		return []string{x.Team, cmp.Or(x.Tenant, "TOTAL")}
+	}
 	key := []string{cmp.Or(x.Pool, x.Tenant, x.Day, "TOTAL")}
-	if s.By == "kind" {
+	if s.By == "kind" || s.By == "team" {
 		key = append(key, x.Kind)
 	}
 	return key

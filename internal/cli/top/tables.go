@@ -173,12 +173,19 @@ func tenantTable(tenants []apitype.Tenant) table {
 			} else if t.Guarantee > 0 {
 				bar = barOf(fraction(t.HeldGPUs, t.Guarantee), 12)
 			}
+			guarantee := format.Count(t.Guarantee)
+			if t.Team != "" {
+				guarantee = "team's"
+				if t.LimitGPUs == 0 {
+					limit = "team's"
+				}
+			}
 			return []string{
 				t.Name,
 				bar,
 				format.Count(t.HeldGPUs),
 				limit,
-				format.Count(t.Guarantee),
+				guarantee,
 				format.Count(t.Weight),
 				format.OutOf(t.Running, t.MaxRunning),
 				format.OutOf(t.Waiting, t.MaxWaiting),

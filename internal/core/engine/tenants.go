@@ -59,13 +59,10 @@ func (e *Engine) reviewOverrides() {
 	e.noteNewRisks(before)
 }
 
-// MilliLeftUnderLimits is how much more a tenant may hold by its own limit on GPUs and its team's, or math.MaxInt.
-func (e *Engine) MilliLeftUnderLimits(tenant string) int {
-	left := math.MaxInt
-	for entry := range e.quota.Levels(tenant) {
-		if e.quota.Entry(entry) != nil && e.quota.LimitMilli(entry) > 0 {
-			left = min(left, e.quota.LimitMilli(entry)-e.quota.Usage(entry).Milli)
-		}
+// MilliLeftUnderLimit is how much more a tenant or a team may hold by its own limit on GPUs, or math.MaxInt.
+func (e *Engine) MilliLeftUnderLimit(name string) int {
+	if e.quota.Entry(name) == nil || e.quota.LimitMilli(name) == 0 {
+		return math.MaxInt
 	}
-	return left
+	return e.quota.LimitMilli(name) - e.quota.Usage(name).Milli
 }

@@ -73,18 +73,20 @@ type Counts struct {
 	Preempted  int   `json:"preempted,omitempty"`
 }
 
-func (c *Counts) add(o Counts) {
-	c.Placed += o.Placed
-	c.WaitedMs += o.WaitedMs
-	c.Woken += o.Woken
-	c.WakeWaitMs += o.WakeWaitMs
-	c.Succeeded += o.Succeeded
-	c.Failed += o.Failed
-	c.Cancelled += o.Cancelled
-	c.Expired += o.Expired
-	c.Moves += o.Moves
-	c.MoveFailed += o.MoveFailed
-	c.Preempted += o.Preempted
+func (c *Counts) add(o Counts) { c.addTimes(1, o) }
+
+func (c *Counts) addTimes(n int, o Counts) {
+	c.Placed += n * o.Placed
+	c.WaitedMs += int64(n) * o.WaitedMs
+	c.Woken += n * o.Woken
+	c.WakeWaitMs += int64(n) * o.WakeWaitMs
+	c.Succeeded += n * o.Succeeded
+	c.Failed += n * o.Failed
+	c.Cancelled += n * o.Cancelled
+	c.Expired += n * o.Expired
+	c.Moves += n * o.Moves
+	c.MoveFailed += n * o.MoveFailed
+	c.Preempted += n * o.Preempted
 }
 
 // Add adds another day of the same account. It sums amounts and counts, and keeps the higher peaks.
@@ -141,6 +143,8 @@ type Account struct {
 	Days                      []Day // usage up to At, oldest first
 
 	kinds map[string]*Account // a tenant's usage by GPU model; they advance with it, so they have its At
+
+	teams teamHistory // of a tenant
 
 	step      time.Duration // the last step of the clock, before which usage has the dates of the former clock
 	steppedAt work.Time
@@ -205,6 +209,7 @@ func (a *Account) prune(upTo int) {
 	for len(a.Days) > 0 && a.Days[0].Day <= upTo {
 		a.Days = a.Days[1:]
 	}
+	a.teams.prune(upTo)
 }
 
 // today returns the counters of the current day.

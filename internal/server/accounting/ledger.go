@@ -81,6 +81,9 @@ func (lg *Ledger) observe(f engine.Fact) {
 			if f.IsNew {
 				p.archiveTenant(f.Tenant.Name, lg.e.Now())
 			}
+			if a := p.Tenants[f.Tenant.Name]; a != nil {
+				a.joinTeam(lg.e.TeamOf(f.Tenant.Name), lg.e.Now())
+			}
 		}
 	case engine.HostAvailabilityChanged:
 		lg.syncHost(f.Host, f)
@@ -105,6 +108,7 @@ func (lg *Ledger) syncPools() {
 		p := lg.pools[v.Name]
 		if p == nil {
 			p = newPool(lg.e.Now())
+			p.teamOf = lg.e.TeamOf
 			lg.pools[v.Name] = p
 		} else if v.EffectiveMode == p.mode && maps.Equal(v.TenantModes, p.tenantModes) && reflect.DeepEqual(v.Elastic, p.elastic) {
 			continue
@@ -403,6 +407,7 @@ type TenantUsage struct {
 	Tenant string
 	Days   []Day
 	Kinds  map[string][]Day // by GPU model, or UnknownKind; their GPU time adds up to that of Days
+	Teams  map[string][]Day // likewise by the team that it was in, which is "" for none
 }
 
 // Days returns a copy of the usage from day from to day to, inclusive, as of the engine's last Step. Pools are in
@@ -421,7 +426,8 @@ func (lg *Ledger) Days(from, to int) (out []PoolUsage) {
 		}
 		for _, name := range slices.Sorted(maps.Keys(p.Tenants)) {
 			if days := daysInRange(p.Tenants[name]); len(days) > 0 {
-				usage.Tenants = append(usage.Tenants, TenantUsage{name, days, p.Tenants[name].daysByKind(days, daysInRange)})
+				a := p.Tenants[name]
+				usage.Tenants = append(usage.Tenants, TenantUsage{name, days, a.daysByKind(days, daysInRange), a.teams.divide(days)})
 			}
 		}
 		out = append(out, usage)

@@ -24,6 +24,8 @@ type pool struct {
 	repeated    time.Duration // by how much the clock was set back in all, which makes some days longer
 	pruneFrom   work.Time     // the date may be wrong until then
 
+	teamOf func(tenant string) string // nil if nobody has a team
+
 	mode        work.PoolMode // the effective mode
 	tenantModes map[string]work.PoolMode
 	elastic     work.PoolElastic
@@ -38,6 +40,9 @@ func (p *pool) tenant(name string) *Account {
 	a := p.Tenants[name]
 	if a == nil {
 		a = &Account{}
+		if p.teamOf != nil {
+			a.teams.Current = p.teamOf(name)
+		}
 		p.Tenants[name] = a
 	}
 	return a
@@ -52,6 +57,7 @@ func (p *pool) archiveTenant(name string, now work.Time) {
 	a.advance(now)
 	archive := p.tenant(name + " (removed)")
 	archive.advance(now)
+	a.moveTeamsTo(archive)
 	a.moveDaysTo(archive)
 	for model, kind := range a.kinds { // map order is irrelevant: the accounts are independent
 		kind.moveDaysTo(archive.kind(model))
@@ -123,6 +129,7 @@ type tenantState struct {
 	Days   []Day     `json:"days,omitempty"`
 
 	Kinds map[string][]Day `json:"kinds,omitempty"` // by GPU model; absent in data format 13 and older
+	Teams teamHistory      `json:"teams,omitzero"`
 }
 
 // state returns a deep copy of the persistent state.
@@ -148,7 +155,7 @@ func (p *pool) state() poolState {
 	}
 	for _, name := range slices.Sorted(maps.Keys(p.Tenants)) {
 		if a := p.Tenants[name]; !a.isEmpty() {
-			s.Tenants = append(s.Tenants, tenantState{name, a.At, slices.Clone(a.Days), a.kindsState()})
+			s.Tenants = append(s.Tenants, tenantState{name, a.At, slices.Clone(a.Days), a.kindsState(), a.teams})
 		}
 	}
 	for _, name := range slices.Sorted(maps.Keys(p.loanBalances)) {
@@ -182,6 +189,7 @@ func (p *pool) restore(s poolState) {
 		a := p.tenant(x.Tenant)
 		a.At = x.At
 		a.Days = x.Days
+		a.teams = x.Teams
 		a.restoreKinds(x.Kinds)
 	}
 	for _, d := range s.Loans {

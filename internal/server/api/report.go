@@ -20,7 +20,7 @@ func (s *poolAPI) reportRoutes(g group) {
 		id:          "report",
 		route:       "GET /v1/report",
 		summary:     "Report allocated GPU time, compared with static allocation for the same tasks",
-		description: "Grouped by pool, tenant, day (UTC), or tenant and kind of GPU. A tenant sees only its own tasks. The last 25 months are retained.",
+		description: "Grouped by pool, tenant, team, day (UTC), or tenant and kind of GPU. A tenant sees only its own tasks, and its team's total. The last 25 months are retained.",
 	}, s.report)
 }
 
@@ -28,7 +28,7 @@ func (s *poolAPI) reportRoutes(g group) {
 type ReportQuery struct {
 	From string `query:"from" format:"day" maxLength:"10" example:"2026-11-01" doc:"First day (UTC); default: the earliest with data"`
 	To   string `query:"to" format:"day" maxLength:"10" example:"2026-11-30" doc:"Last day, inclusive; default: today"`
-	By   string `query:"by" enum:"pool,tenant,day,kind" default:"pool" doc:"How rows are grouped"`
+	By   string `query:"by" enum:"pool,tenant,day,kind,team" default:"pool" doc:"How rows are grouped"`
 }
 
 // dayOr parses a date into days since 1970-01-01, or returns fallback if text is empty. Schema validation has already
@@ -62,6 +62,9 @@ func (s *poolAPI) report(ctx context.Context, in *ReportQuery) (*response[apityp
 		}
 	}
 	out := r.report(in.By)
+	if in.By == "team" {
+		out.Rows = s.rowsByTeam(callerFrom(ctx), r, all)
+	}
 	if !r.singleTenant {
 		out.Models = s.Models.History.Report(in.From, in.To)
 	}
@@ -94,7 +97,7 @@ func visibleUsage(p accounting.PoolUsage, c caller) (accounting.PoolUsage, bool)
 		return p, true
 	}
 	p.Total = nil
-	p.Tenants = slices.DeleteFunc(p.Tenants, func(t accounting.TenantUsage) bool { return !c.owns(t.Tenant) })
+	p.Tenants = slices.DeleteFunc(slices.Clone(p.Tenants), func(t accounting.TenantUsage) bool { return !c.owns(t.Tenant) })
 	if len(p.Tenants) == 0 {
 		return p, false
 	}

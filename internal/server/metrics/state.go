@@ -19,6 +19,7 @@ type stateDescs struct {
 	mode, fallenBack, idle, parked                                                *prometheus.Desc
 	lent, lentSeconds, loans, reclaims, reclaimSeconds, maxReclaimSeconds         *prometheus.Desc
 	tenantHeld, tenantLimit, tenantGuarantee, tenantWaiting, tenantUsed           *prometheus.Desc
+	team                                                                          teamDescs
 	static, staticSeconds, heldSeconds, freeing, freeingOldest, viewedAt          *prometheus.Desc
 }
 
@@ -80,6 +81,8 @@ func (m *Metrics) newState() stateDescs {
 		tenantUsed: m.desc(counter, "gpupool_tenant_gpu_seconds_total",
 			"GPU seconds allocated to a tenant since the server started.", "tenant"),
 
+		team: m.newTeamDescs(),
+
 		static: m.desc(gauge, "gpupool_static_gpus",
 			"GPUs that the started tasks would hold under static allocation (see docs/savings.md).", "pool"),
 		staticSeconds: m.desc(counter, "gpupool_static_gpu_seconds_total",
@@ -107,6 +110,7 @@ func (m *Metrics) Collect(ch chan<- prometheus.Metric) {
 		m.collectPools(s)
 		waiting := m.collectQueue(s, tasks, now)
 		m.collectTenants(s, waiting, now)
+		m.collectTeams(s, waiting)
 		m.collectOverdue(s, tasks, now)
 		m.collectSavings(s, now)
 	})
@@ -171,7 +175,7 @@ func (m *Metrics) collectQueue(s sink, tasks map[work.TaskID]*lifecycle.Task, no
 		case t.Waiting():
 			length[key]++
 			oldest[key] = max(oldest[key], now.Sub(t.EligibleSince()))
-			byTenant[m.tenants.value(t.Spec.Tenant)]++
+			byTenant[t.Spec.Tenant]++
 		}
 	}
 	for _, x := range m.view.QueueExpiries {
@@ -193,13 +197,14 @@ func (m *Metrics) collectQueue(s sink, tasks map[work.TaskID]*lifecycle.Task, no
 
 // collectTenants exports quotas and usage. Tenants beyond the label limit are summed.
 func (m *Metrics) collectTenants(s sink, waiting map[string]int, now work.Time) {
-	type sums struct{ held, limit, guarantee float64 }
+	type sums struct{ held, limit, guarantee, waiting float64 }
 	all := map[string]sums{}
 	for _, t := range m.view.Tenants {
 		name := m.tenants.value(t.Name)
 		x := all[name]
 		x.held += float64(t.AllocatedMilliGPU) / 1000
 		x.limit += t.LimitGPUs
+		x.waiting += float64(waiting[t.Name])
 		x.guarantee += t.GuaranteeGPUs
 		all[name] = x
 	}
@@ -208,7 +213,7 @@ func (m *Metrics) collectTenants(s sink, waiting map[string]int, now work.Time) 
 	for name, x := range all {
 		s.gauge(m.state.tenantHeld, x.held, name)
 		s.gauge(m.state.tenantGuarantee, x.guarantee, name)
-		s.gauge(m.state.tenantWaiting, float64(waiting[name]), name)
+		s.gauge(m.state.tenantWaiting, x.waiting, name)
 		s.counter(m.state.tenantUsed, used[name], name)
 		if x.limit > 0 && name != otherLabel {
 			s.gauge(m.state.tenantLimit, x.limit, name)
@@ -252,8 +257,8 @@ func (m *Metrics) collectSavings(s sink, now work.Time) {
 
 // gpuTimeTotals accumulates GPU time over all views, so that allocations between two scrapes count too.
 type gpuTimeTotals struct {
-	byPool, byTenant map[string]float64 // allocated GPU seconds, by label value
-	at               work.Time          // counted up to this time; 0 before the first view
+	byPool, byTenant, byTeam map[string]float64 // allocated GPU seconds, by label value
+	at                       work.Time          // counted up to this time; 0 before the first view
 }
 
 // accrue adds a view's allocations for the time since the last call.
@@ -261,6 +266,7 @@ func (g *gpuTimeTotals) accrue(v *loop.View, now work.Time, names *labelLimiter)
 	if g.at == 0 { // The time before the server's start is not counted.
 		g.byPool = map[string]float64{}
 		g.byTenant = map[string]float64{}
+		g.byTeam = map[string]float64{}
 		g.at = now
 	}
 	seconds := max(0, now.Sub(g.at).Seconds())
@@ -270,6 +276,9 @@ func (g *gpuTimeTotals) accrue(v *loop.View, now work.Time, names *labelLimiter)
 	}
 	for _, t := range v.Tenants {
 		g.byTenant[names.value(t.Name)] += seconds * float64(t.AllocatedMilliGPU) / 1000
+	}
+	for _, t := range v.Teams {
+		g.byTeam[t.Name] += seconds * float64(t.AllocatedMilliGPU) / 1000
 	}
 	g.at = max(g.at, now)
 }

@@ -96,13 +96,23 @@ func (r Reader) PendingReasons(ids []work.TaskID) map[work.TaskID]string {
 	return out
 }
 
-// Headroom returns a namespace's tenant, and the thousandths of a GPU left under its quota limit and its team's.
+// Headroom returns a namespace's tenant, and the thousandths of a GPU left under its own quota limit.
 // Without a limit, milli is math.MaxInt.
 func (r Reader) Headroom(namespace string) (tenant string, milli int) {
 	st := r.lock()
 	defer st.Unlock()
 	tenant = st.TenantOf(namespace)
-	return tenant, st.MilliLeftUnderLimits(tenant)
+	return tenant, st.MilliLeftUnderLimit(tenant)
+}
+
+// TeamHeadroom is Headroom for the team of a namespace's tenant, such as team/vision, or "".
+func (r Reader) TeamHeadroom(namespace string) (team string, milli int) {
+	st := r.lock()
+	defer st.Unlock()
+	if name := st.TeamOf(st.TenantOf(namespace)); name != "" {
+		team = work.TeamPrefix + name
+	}
+	return team, st.MilliLeftUnderLimit(team)
 }
 
 // WithinGuarantee reports whether a tenant's guaranteed quota has room for some more thousandths of GPUs.

@@ -36,9 +36,9 @@ function columns(most, edit, showToken) {
   return [
     { name: 'Tenant', cell: (t) => link('/?tenant=' + encodeURIComponent(t.name), null, t.name) },
     { name: 'Allocated', class: 'n', cell: (t) => num(t.held_gpus) },
-    { name: 'Quota limit', class: 'n', cell: (t) => (t.limit_gpus ? num(t.limit_gpus) : 'none') },
-    { name: 'Guaranteed', class: 'n', cell: (t) => (t.guarantee_gpus ? num(t.guarantee_gpus) : 'none') },
-    { name: 'Quota usage', class: 'wide', cell: (t) => quota(t, most) },
+    { name: 'Quota limit', class: 'n', cell: (t) => (t.limit_gpus ? num(t.limit_gpus) : unset(t)) },
+    { name: 'Guaranteed', class: 'n', cell: (t) => (t.guarantee_gpus ? num(t.guarantee_gpus) : unset(t)) },
+    { name: 'Quota usage', class: 'wide', cell: (t) => [quota(t, most), notes(t)] },
     { name: 'Running', class: 'n', cell: (t) => ofMost(t.running, t.max_running) },
     { name: 'Queued', class: 'n', cell: (t) => link(`/tasks?state=queued&tenant=${encodeURIComponent(t.name)}`, null, ofMost(t.waiting, t.max_waiting)) },
     { name: 'Weight', class: 'n', cell: (t) => num(t.weight) },
@@ -48,11 +48,19 @@ function columns(most, edit, showToken) {
   ].filter(Boolean);
 }
 
+function unset(t) { return t.team ? "its team's" : 'none'; }
+
+// notes says what else decides a tenant's quota.
+function notes(t) {
+  const all = [t.team && `shares the quota of team ${t.team}`, t.until && `temporary, until ${new Date(t.until).toLocaleString()}`].filter(Boolean);
+  return all.length > 0 && el('small', null, ` ${all.join('; ')}`);
+}
+
 function ofMost(n, most) { return most ? `${num(n)} of ${num(most)}` : num(n); }
 
 // quota draws all tenants on one scale, with marks where guarantee and limit are.
 function quota(t, most) {
-  if (!t.limit_gpus && !t.guarantee_gpus) return el('span', { class: 'dim' }, 'no quota');
+  if (!t.limit_gpus && !t.guarantee_gpus) return !t.team && el('span', { class: 'dim' }, 'no quota');
   const box = el('div', { class: 'quota' }, bar([{ share: Math.min(t.held_gpus, t.guarantee_gpus || 0) / most, class: 'held', name: 'guaranteed' },
     { share: (t.held_gpus - Math.min(t.held_gpus, t.guarantee_gpus || 0)) / most, class: t.guarantee_gpus ? 'over' : 'held', name: 'allocated' }]));
   for (const [at, cls] of [[t.guarantee_gpus, 'mark g'], [t.limit_gpus, 'mark l']]) {

@@ -126,7 +126,7 @@ func (in *Intake) queuedWorkers() (all []queuedGang) {
 func (in *Intake) wantedPlaceholders(queued []queuedGang) map[string]*corev1.Pod {
 	out := map[string]*corev1.Pod{}
 	remainingMilli := in.MaxScaleUpGPUs * 1000 // Amounts are in thousandths of a GPU.
-	requestedMilli := map[string]int{}         // by tenant
+	requestedMilli := map[string]int{}         // by tenant and by team
 	for _, gang := range queued {
 		if remainingMilli <= 0 {
 			break
@@ -144,15 +144,18 @@ func (in *Intake) wantedPlaceholders(queued []queuedGang) map[string]*corev1.Pod
 			gangMilli += in.Nodes.QuotaFor(podinfo.GPUsOf(p))
 		}
 
-		tenant, headroomMilli := in.q.Headroom(cmp.Or(gang.tenant, pods[0].Namespace))
+		namespace := cmp.Or(gang.tenant, pods[0].Namespace)
+		tenant, headroomMilli := in.q.Headroom(namespace)
+		team, teamsMilli := in.q.TeamHeadroom(namespace)
 		rejectedAsTooLarge := gang.task == 0 && gang.group.exceedsCluster
-		// A gang gets placeholders only if it stays within its tenant's quota limit and more GPUs would help it. They
+		// A gang gets placeholders only if it stays within its quota limits and more GPUs would help it. They
 		// help if it was rejected as too large for the cluster, or if it is queued for lack of capacity.
-		if requestedMilli[tenant]+gangMilli > headroomMilli ||
+		if requestedMilli[tenant]+gangMilli > headroomMilli || requestedMilli[team]+gangMilli > teamsMilli ||
 			!rejectedAsTooLarge && !in.q.NeedsCapacity(gang.task) {
 			continue
 		}
 		requestedMilli[tenant] += gangMilli
+		requestedMilli[team] += gangMilli
 		remainingMilli -= gangMilli
 		for _, p := range pods {
 			placeholder := in.Nodes.PlaceholderFor(p, in.Installation)

@@ -3,6 +3,7 @@ package intake
 import (
 	"fmt"
 	"io"
+	"math"
 	"net/http"
 	"slices"
 	"strings"
@@ -26,6 +27,33 @@ type quotaQueue struct{ site.Queue }
 func (quotaQueue) NeedsCapacity(id work.TaskID) bool { return id > 6 }
 
 func (quotaQueue) Headroom(string) (string, int) { return "a", 3000 }
+
+func (quotaQueue) TeamHeadroom(string) (string, int) { return "", math.MaxInt }
+
+// teamQueue has a tenant without a limit for each namespace, all in one team.
+type teamQueue struct{ site.Queue }
+
+func (teamQueue) NeedsCapacity(work.TaskID) bool { return true }
+
+func (teamQueue) Headroom(namespace string) (string, int) { return namespace, math.MaxInt }
+
+func (teamQueue) TeamHeadroom(string) (string, int) { return "team/vision", 2000 }
+
+func TestPlaceholdersOfTeamMatesStayWithinTheirLimit(t *testing.T) {
+	in := newTestIntake(nil, teamQueue{})
+	in.MaxScaleUpGPUs, in.groups["a"] = 100, &group{}
+	for i := range 5 {
+		oneGPU := corev1.ResourceRequirements{Limits: corev1.ResourceList{podinfo.ResourceGPU: resource.MustParse("1")}}
+		p := &corev1.Pod{
+			ObjectMeta: metav1.ObjectMeta{UID: types.UID(fmt.Sprint(i)), Namespace: fmt.Sprint("mate", i)},
+			Spec:       corev1.PodSpec{Containers: []corev1.Container{{Resources: oneGPU}}},
+		}
+		in.groups["a"].tasks = append(in.groups["a"].tasks, in.queued(site.Adopted{Task: work.TaskID(i + 1), Queued: true}, p))
+	}
+	if n := len(in.wantedPlaceholders(in.queuedGangs())); n != 2 {
+		t.Errorf("%d placeholders under a team's limit of 2", n)
+	}
+}
 
 // TestPlaceholders checks that tasks at their limit are skipped, that the others together stay within it, that an
 // earlier release's placeholder is replaced, and that a rejected one does not hold up the rest.

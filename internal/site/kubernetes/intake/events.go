@@ -85,7 +85,8 @@ func (in *Intake) describeSurge(task *podTask, p *corev1.Pod) string {
 	if g := in.groups[task.Name]; g == nil || g.Ref.Kind != "Deployment" {
 		return ""
 	}
-	if _, milli := in.q.Headroom(p.Namespace); milli >= max(task.Request.GPUs*1000, task.Request.Milli, task.Request.QuotaOnlyMilli, 1) {
+	_, own := in.q.Headroom(p.Namespace)
+	if _, teams := in.q.TeamHeadroom(p.Namespace); min(own, teams) >= max(task.Request.GPUs*1000, task.Request.Milli, task.Request.QuotaOnlyMilli, 1) {
 		return ""
 	}
 	return "; if a rolling update waits for this pod, give the Deployment maxSurge: 0 and maxUnavailable: 1"

@@ -111,6 +111,8 @@ func (q *recordingQueue) PendingReasons([]work.TaskID) map[work.TaskID]string {
 	return map[work.TaskID]string{1: "is queued"}
 }
 
+func (*recordingQueue) TeamHeadroom(string) (string, int) { return "", math.MaxInt }
+
 func (q *recordingQueue) Headroom(namespace string) (string, int) {
 	if q.isAtLimit {
 		return namespace, 0

@@ -1,6 +1,7 @@
 package intake
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"time"
@@ -34,7 +35,9 @@ func (in *Intake) syncReservations(ctx context.Context) {
 		isSeen[name] = true
 		i := slices.IndexFunc(gang.group.tasks, func(k *podTask) bool { return k.Task == gang.task })
 		mayStart := i < 0 && gang.group.exceedsCluster || i >= 0 && !gang.group.tasks[i].Held
-		milli := claimedMilli[tenant] + in.milliOf(gang.pods)
+		team, _ := in.q.TeamHeadroom(gang.pods[0].Namespace)
+		guaranteed := cmp.Or(team, tenant) // Team mates claim one guarantee.
+		milli := claimedMilli[guaranteed] + in.milliOf(gang.pods)
 		if !mayStart || checks == maxReserveChecks || !in.q.WithinGuarantee(tenant, milli) {
 			continue
 		}
@@ -44,7 +47,7 @@ func (in *Intake) syncReservations(ctx context.Context) {
 		if !in.Binder.HasReservation(name) {
 			continue
 		}
-		claimedMilli[tenant], gang.group.reservedUntil = milli, in.reservedAt.Add(reserveLinger)
+		claimedMilli[guaranteed], gang.group.reservedUntil = milli, in.reservedAt.Add(reserveLinger)
 		if i < 0 && (isNew || shortage.Text == "") { // The engine has rejected it, and may accept it now.
 			gang.group.submitNextTick = true
 		} else if isNew {
