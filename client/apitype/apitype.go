@@ -222,6 +222,8 @@ type Task struct {
 	Kinds     []string `json:"kinds,omitempty" doc:"GPU models of its pool that it accepts; absent for any"`
 	Partition string   `json:"partition,omitempty" doc:"Its Slurm partition; while it is queued, all that it waits in, with commas. Absent if that is its pool"`
 
+	Team string `json:"team,omitempty" doc:"Its tenant's present team; absent from a redacted task"`
+
 	PartitionAliases  []string `json:"partition_aliases,omitempty" doc:"The names by which its submission asked for that partition"`
 	AwaitsMaintenance bool     `json:"awaits_maintenance,omitempty" doc:"It cannot start until a booking of all GPUs has ended"`
 	MinRuntime        string   `json:"min_runtime,omitempty" doc:"The lowest time limit that it accepts in order to start sooner"`

@@ -9,6 +9,9 @@ type SlurmSite struct {
 	Pools       []string     `json:"pools" nullable:"false" doc:"Names of the pools; the first is the default"`
 	Nodes       []NodeType   `json:"nodes,omitempty"`
 	SharedHome  bool         `json:"shared_home,omitempty" doc:"Tasks run on hosts that share their users and home directories"`
+
+	Tenant string `json:"tenant,omitempty" doc:"The tenant that the caller's jobs are charged to; absent if the caller must name one"`
+	Team   string `json:"team,omitempty" doc:"That tenant's team, which is their default account"`
 }
 
 // SlurmAlias maps names from another Slurm site to a pool or a GPU model.

@@ -11,9 +11,15 @@ import (
 )
 
 // slurmSite describes the cluster for the Slurm-compatible commands: its aliases, node types and pools, with the
-// default pool first.
-func (s *poolAPI) slurmSite(context.Context, *struct{}) (*response[apitype.SlurmSite], error) {
-	return respond(s.site(), nil)
+// default pool first, and the caller's account.
+func (s *poolAPI) slurmSite(ctx context.Context, _ *struct{}) (*response[apitype.SlurmSite], error) {
+	out := s.site()
+	var spec work.Spec // The tenant is resolved as for a task, which is all that this spec is for.
+	if mayRun := !callerFrom(ctx).readOnly; mayRun && (&submitter{s.server}).resolveTenant(ctx, &spec) == nil {
+		s.RefreshGroups(ctx, spec.Tenant)
+		out.Tenant, out.Team = spec.Tenant, s.Loop.Auth().Tenants[spec.Tenant].InForce().Team
+	}
+	return respond(out, nil)
 }
 
 // partitionNamer returns a function that adds a task's Slurm partition, if that is not simply its pool.

@@ -114,6 +114,13 @@ func (a *cannedAPI) respond(r *http.Request) (any, error) {
 			apitype.GPU{Host: "n1", Model: "H100", Health: "ok"},
 			apitype.GPU{Host: "o1", Model: "T4", Health: "cordoned", Why: "XID 63"},
 		), nil
+	case "GET /v1/tenants":
+		return page(
+			apitype.Tenant{Name: "ann", Team: "vision", LimitGPUs: 2, Weight: 1},
+			apitype.Tenant{Name: "bob", Weight: 2, MaxRunning: 5, Limits: &apitype.Resources{Models: map[string]float64{"A100": 1}}},
+		), nil
+	case "GET /v1/teams":
+		return page(apitype.Tenant{Name: "team/vision", LimitGPUs: 4, Weight: 1}), nil
 	case "GET /v1/bookings":
 		return page(
 			apitype.Booking{ID: 1, Tenant: "ann", Pool: "main", GPUs: []int{1}, From: noon.Add(24 * time.Hour), To: noon.Add(56 * time.Hour)},

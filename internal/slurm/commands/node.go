@@ -163,9 +163,14 @@ func (n node) totalCPUs() int { return int(n.CPUs) }
 
 func (n node) usedCPUs() int { return min(int(math.Ceil(n.CPUs-n.FreeCPUs)), n.totalCPUs()) }
 
-// isUsed counts a GPU that is kept for models or a task as used, since a job cannot have it. A booked one is not: as in
-// Slurm, a reservation shows in the node's state once it has begun.
-func isUsed(g apitype.GPU) bool { return len(g.Holders) > 0 || g.State == "kept" && !isBooked(g) }
+// isUsed counts a kept GPU as used, since a job cannot have it. As in Slurm, that does not hold before a booking, or for one
+// that the node's state shows. Slurm has no state for a node of which only some GPUs are reserved.
+func (n node) isUsed(g apitype.GPU) bool {
+	if isBooked(g) {
+		return n.isReserved(g) && !n.isWhollyReserved()
+	}
+	return len(g.Holders) > 0 || g.State == "kept"
+}
 
 func isBooked(g apitype.GPU) bool {
 	return g.State == "kept" && g.Kept != nil && g.Kept.For == "booking"
@@ -191,7 +196,7 @@ func (n node) hasOpenGPU() bool {
 
 func (n node) usedGPUs() (used int) {
 	for _, g := range n.gpus {
-		if isUsed(g) {
+		if n.isUsed(g) {
 			used++
 		}
 	}
@@ -294,7 +299,7 @@ func (n node) gres(onlyUsed bool) string {
 		if !slices.Contains(models, gpu.Model) {
 			models = append(models, gpu.Model)
 		}
-		if !onlyUsed || isUsed(gpu) {
+		if !onlyUsed || n.isUsed(gpu) {
 			count[gpu.Model]++
 		}
 	}

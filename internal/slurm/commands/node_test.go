@@ -24,7 +24,7 @@ func TestStateOfANodeWithBookings(t *testing.T) {
 		{empty, []apitype.Booking{{GPUs: both, All: true}}, "maint idle+maintenance+reserved gpu:t4:0"},
 		{half, []apitype.Booking{{GPUs: both, All: true}}, "alloc$ allocated+maintenance+reserved gpu:t4:1"},
 		{empty, []apitype.Booking{{GPUs: both}}, "resv idle+reserved gpu:t4:0"},
-		{empty, []apitype.Booking{{GPUs: []int{0}}}, "idle idle gpu:t4:0"},
+		{empty, []apitype.Booking{{GPUs: []int{0}}}, "mix mixed gpu:t4:1"},
 	} {
 		n := node{Host: apitype.Host{Up: true}, gpus: c.gpus, bookings: c.begun}
 		if _, short := n.state(); short+" "+n.fullState()+" "+n.gres(true) != c.want {

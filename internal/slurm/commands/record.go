@@ -172,7 +172,13 @@ func (j record) name() string {
 // option returns the value of a Slurm option that the submission recorded in a label, or "".
 func (j record) option(name string) string { return j.Labels[labelPrefix+name] }
 
-func (j record) account() string { return cmp.Or(j.option("account"), j.Tenant) }
+// account is what a job recorded at its submission. A task of gpupool run has recorded none, so it has its present team.
+func (j record) account() string {
+	if gputype.IsSlurmJob(*j.Task) {
+		return cmp.Or(j.option("account"), j.Tenant)
+	}
+	return cmp.Or(j.option("account"), j.Team, j.Tenant)
+}
 
 func (j record) uid() string {
 	if u, err := user.Lookup(j.User); err == nil {

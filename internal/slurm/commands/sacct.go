@@ -1,7 +1,6 @@
 package commands
 
 import (
-	"bufio"
 	"cmp"
 	"context"
 	"fmt"
@@ -11,7 +10,6 @@ import (
 	"strconv"
 	"strings"
 	"time"
-	"unicode/utf8"
 
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
@@ -32,9 +30,6 @@ type accountingField struct {
 	jobOnly bool // empty in the line of a step
 	value   func(record) string
 }
-
-// absWidth returns the column's width without the sign that selects its alignment.
-func (f accountingField) absWidth() int { return max(f.width, -f.width) }
 
 // accountingFields lists sacct's columns, each as {name, width, jobOnly, value}. units is the value of --units.
 func accountingFields(units string) []accountingField {
@@ -190,7 +185,7 @@ func accountingColumns(opts job.Options) ([]accountingField, error) {
 	fields := accountingFields(units)
 	var columns []accountingField
 	for _, item := range items {
-		name, width, sized := strings.Cut(strings.ToLower(strings.TrimSpace(item)), "%")
+		name, width, ok := parseHeading(item)
 		if name == "all" {
 			columns = append(columns, fields...)
 			continue
@@ -198,13 +193,11 @@ func accountingColumns(opts job.Options) ([]accountingField, error) {
 		i := slices.IndexFunc(fields, func(f accountingField) bool {
 			return name != "" && strings.HasPrefix(strings.ToLower(f.name), name)
 		})
-		n, err := strconv.Atoi(width)
-		badWidth := sized && (err != nil || n > maxWidth || n < -maxWidth)
-		if i < 0 || badWidth {
+		if i < 0 || !ok {
 			return nil, console.Failf("Invalid field requested: %q; sacct --helpformat lists the fields", item)
 		}
 		column := fields[i]
-		column.width = cmp.Or(n, column.width)
+		column.width = cmp.Or(width, column.width)
 		columns = append(columns, column)
 	}
 	return columns, nil
@@ -284,43 +277,16 @@ func accountingWindow(opts job.Options, now time.Time) (from, to time.Time, err 
 	return from, to, nil
 }
 
-// printAccounting prints fixed-width columns, in which + marks a truncated value. With --parsable each value is
-// followed by the delimiter instead, and --parsable2 omits the last delimiter of a line.
+// printAccounting prints a line for each job and step.
 func (inv *invocation) printAccounting(opts job.Options, columns []accountingField, lines []record) error {
-	style := opts.Last("parsable", "parsable2").Name
-	delimiter := cmp.Or(opts.Get("delimiter"), "|")
-	w := bufio.NewWriter(inv.Out)
-	line := func(value func(accountingField) string) {
-		for i, column := range columns {
-			text := value(column)
-			width := column.absWidth()
-			switch {
-			case style == "": // fixed-width columns
-				if utf8.RuneCountInString(text) > width {
-					text = string([]rune(text)[:width-1]) + "+"
-				}
-				fmt.Fprint(w, pad(text, width, column.width > 0), " ")
-			case style == "parsable2" && i == len(columns)-1:
-				fmt.Fprint(w, printable(text))
-			default:
-				fmt.Fprint(w, printable(text), delimiter)
-			}
+	headings := make([]heading, len(columns))
+	for i, f := range columns {
+		headings[i] = heading{f.name, f.width}
+	}
+	return inv.printTable(opts, headings, len(lines), func(row, column int) string {
+		if lines[row].batchStep && columns[column].jobOnly {
+			return ""
 		}
-		fmt.Fprintln(w)
-	}
-	if !opts.Has("noheader") && style != "" {
-		line(func(f accountingField) string { return f.name })
-	} else if !opts.Has("noheader") {
-		line(func(f accountingField) string { return f.name[:min(len(f.name), f.absWidth())] })
-		line(func(f accountingField) string { return strings.Repeat("-", f.absWidth()) })
-	}
-	for _, j := range lines {
-		line(func(f accountingField) string {
-			if j.batchStep && f.jobOnly {
-				return ""
-			}
-			return f.value(j)
-		})
-	}
-	return w.Flush()
+		return columns[column].value(lines[row])
+	})
 }

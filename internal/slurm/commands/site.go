@@ -17,13 +17,17 @@ import (
 )
 
 // fetchSite fetches the description of the cluster (the "site") that a job's options are resolved against: its pools,
-// node types, and the admin's aliases for Slurm names. The result is empty if no option needs it.
+// node types, the admin's aliases for Slurm names, and the caller's team. The result has only what the options need.
 func fetchSite(ctx context.Context, api *client.Client, opts job.Options) (apitype.SlurmSite, error) {
 	if opts.Last("partition", "constraint", "exclusive", "nodelist", "exclude", "nodes", "ntasks",
-		"gres", "gpus", "gpus-per-node", "gpus-per-task").Name == "" { // None of them was given.
+		"gres", "gpus", "gpus-per-node", "gpus-per-task").Name != "" { // One of them was given.
+		return api.SlurmSite(ctx)
+	}
+	if opts.Get("account") != "" {
 		return apitype.SlurmSite{}, nil
 	}
-	return api.SlurmSite(ctx)
+	site, err := api.SlurmSite(ctx)
+	return apitype.SlurmSite{Team: site.Team}, err
 }
 
 // selectNodes applies a job's partitions, GPU type and constraint, which must all hold. It sets the task's pool, and
@@ -52,7 +56,7 @@ func (inv *invocation) selectNodes(s *submission, opts job.Options) error {
 		alias, _ := gputype.FindAlias(s.site.Constraints, feature)
 		s.spec.Pool = cmp.Or(s.spec.Pool, alias.Pool)
 	}
-	if len(s.site.Pools) == 0 { // No option needed the site, so it was not fetched.
+	if len(s.site.Pools) == 0 { // No option needs the site.
 		return nil
 	}
 	if gpuType.Pool != "" && gpuType.Pool != s.spec.Pool && r.GPUType == "" { // Nothing else would be left of the type.

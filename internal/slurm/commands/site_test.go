@@ -9,6 +9,7 @@ import (
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/slurm/console"
 	"github.com/gpupool/gpupool/internal/slurm/gputype"
+	"github.com/gpupool/gpupool/internal/slurm/job"
 )
 
 func testNodes(pool, model, architecture string, hosts, gpus int, gpuMiB int64) apitype.NodeType {
@@ -118,6 +119,16 @@ func TestOneServerWithTwoKinds(t *testing.T) {
 	}
 	if site.Nodes = site.Nodes[:1]; len(gputype.PartitionsOf(site)) > 0 {
 		t.Error("a pool with one kind has more partitions than itself")
+	}
+}
+
+func TestAccountDefaultsToTheTeam(t *testing.T) {
+	inv := &invocation{Console: &console.Console{}}
+	for _, c := range []struct{ team, given, want string }{{"vision", "", "vision"}, {"vision", "grant", "grant"}, {"", "", ""}} {
+		s, err := inv.newSubmission(apitype.SlurmSite{Team: c.team}, nil, job.Options{{Name: "account", Value: c.given}}, "job", nil)
+		if err != nil || s.spec.Labels["slurm.account"] != c.want || s.job.Options.Get("account") != c.want {
+			t.Errorf("%+v: got %+v, %v", c, s, err)
+		}
 	}
 }
 

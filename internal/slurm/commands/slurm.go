@@ -2,8 +2,8 @@
 // They run as the user who calls them.
 //
 // A job is an ordinary task that runs this binary as a supervisor (package stepd). The server's only knowledge of Slurm
-// is the admin's aliases for partitions, GPU types and constraints (site.go). A submission is at most two API calls,
-// and a listing is one call per page of tasks.
+// is the admin's aliases for partitions, GPU types and constraints (site.go), and which partition a task is in (package
+// gputype). A submission is at most three API calls, and a listing is one call per page of tasks.
 //
 // Formats, messages and exit codes follow the manual pages and the observed behaviour of Slurm 22.05.
 package commands
@@ -68,6 +68,7 @@ func Commands() []Command {
 		{"sacct", "List current and past jobs", "", sacctOptions, (*invocation).sacct},
 		{"sinfo", "List partitions (pools) and nodes (hosts)", "", sinfoOptions, (*invocation).sinfo},
 		{"scontrol", "Show, hold, release, requeue or update jobs", scontrolOperands, scontrolOptions, (*invocation).scontrol},
+		{"sacctmgr", "List accounts (teams) and their users (tenants)", sacctmgrOperands, sacctmgrOptions, (*invocation).sacctmgr},
 	}
 }
 

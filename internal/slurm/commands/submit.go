@@ -76,6 +76,9 @@ func (inv *invocation) newSubmission(site apitype.SlurmSite, pools []apitype.Poo
 	if err != nil {
 		return nil, err
 	}
+	if opts.Get("account") == "" && site.Team != "" {
+		opts = append(slices.Clip(opts), job.Option{Name: "account", Value: site.Team})
+	}
 	s := &submission{site: site, pools: pools, job: job.Job{FromSalloc: inv.Name == "salloc"}}
 	s.job.Options = slices.DeleteFunc(slices.Clone(opts), func(o job.Option) bool { return o.Name == "wrap" })
 	s.spec = apitype.TaskSpec{

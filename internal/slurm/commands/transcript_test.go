@@ -38,7 +38,7 @@ func TestMain(m *testing.M) {
 // TestTranscripts runs each "$ [VAR=VALUE...] COMMAND" line of testdata/*.txt against cannedAPI. The lines
 // after it are its API requests (">"), standard output, standard error ("!"), mail and exit code.
 func TestTranscripts(t *testing.T) {
-	for _, name := range []string{"sbatch", "srun", "squeue", "sacct", "sinfo", "scancel", "scontrol", "mail"} {
+	for _, name := range []string{"sbatch", "srun", "squeue", "sacct", "sinfo", "scancel", "scontrol", "sacctmgr", "mail"} {
 		t.Run(name, func(t *testing.T) {
 			path := filepath.Join("testdata", name+".txt")
 			want, err := os.ReadFile(path)
@@ -125,7 +125,7 @@ func runCommand(t *testing.T, line string) string {
 // TestRejectedBeforeSubmission has the cases whose full text does not suit a transcript.
 func TestRejectedBeforeSubmission(t *testing.T) {
 	for options, want := range map[string]string{"-a x": "Invalid job array specification", "-o \xff": `"\xff" is not UTF-8`} {
-		if got := runCommand(t, "sbatch --wrap=x "+options); !strings.HasPrefix(got, "! sbatch: error: "+want) {
+		if got := runCommand(t, "sbatch --wrap=x "+options); !strings.HasPrefix(got, "> GET /v1/slurm\n! sbatch: error: "+want) {
 			t.Errorf("%q: got %q, want %s", options, got, want)
 		}
 	}

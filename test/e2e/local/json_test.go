@@ -30,7 +30,7 @@ import (
 var passthroughCommands = map[string]string{
 	"run": "the output of its command", "exec": "the same", "attach": "the output of a task", "forward": "a port", "logs": "the output of a task", "lease run": "the output of its command", "completion": "a script for a shell",
 	"models logs": "the output of an engine", "models chat": "the answer of a model", "ray run": "the output of its script", "ray attach": "the output of a task", "ray head": "the same", "ray worker": "the same",
-	"slurm sbatch": "Slurm's formats", "slurm salloc": "the same", "slurm srun": "the same", "slurm squeue": "the same", "slurm scancel": "the same", "slurm sacct": "the same", "slurm sinfo": "the same", "slurm scontrol": "the same",
+	"slurm sbatch": "Slurm's formats", "slurm salloc": "the same", "slurm srun": "the same", "slurm squeue": "the same", "slurm scancel": "the same", "slurm sacct": "the same", "slurm sinfo": "the same", "slurm scontrol": "the same", "slurm sacctmgr": "the same",
 }
 
 // untestableCommands lists the commands that cannot run in this test, with the reason.

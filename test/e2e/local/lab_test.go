@@ -145,7 +145,7 @@ func TestLabDefaultsMisleadNobody(t *testing.T) {
 		"--gres=gpu:1 -t 0":                "small 3-00:00:00 ",
 		"--gres=gpu:a100:1 -t 0":           "big 1-00:00:00 gres:gpu:a100_80gb:1",
 		"--gres=gpu:rtx:1":                 "small ",
-		"--gres=gpu:1 -p big,small -t 0":   "default 1-00:00:00 gres:gpu:1",
+		"--gres=gpu:1 -p big,small -t 0":   "(big|small|big,small) 1-00:00:00 gres:gpu:1",
 		"--exclusive":                      "small 4:00:00 gres:gpu:geforce_rtx_4090_24gb:4",
 		"--tres-per-task=gres/gpu:a100=2":  "big 4:00:00 gres:gpu:a100_80gb:2",
 		"--gres=gpu:1 -p big --array=1-20": "big 4:00:00 ",

@@ -213,7 +213,7 @@ rule without_gpu:
 
 `+blocks[0])
 	const impatient = " --slurm-init-seconds-before-status-checks 1 --seconds-between-status-checks 1"
-	wantMatch(t, l.shell(ctx, t, dir, tools, blocks[1]+impatient+" >&2 && cat model.txt cpu.txt"), `^\S+\nstep 0 \[\]\n$`)
+	wantMatch(t, l.shell(ctx, t, dir, tools, blocks[1]+impatient+" --default-resources slurm_account=default"+" >&2 && cat model.txt cpu.txt"), `^\S+\nstep 0 \[\]\n$`)
 }
 
 // TestSlurmJobsAfterPowerCut kills the server, the shims and the jobs at once.

@@ -50,6 +50,7 @@ func (st *State) taskToAPI(t *engine.Task) apitype.Task {
 		LastFault:  st.faultToAPI(t.Fault, Scope{All: true}),
 	}
 	out.Kind = t.Kind
+	out.Team = st.TeamOf(t.Tenant())
 	if named := t.Spec.Request.Models; len(named) > 0 { // A family such as A100 also stands for models that are not here.
 		out.Kinds = slices.DeleteFunc(st.Cluster().Kinds(t.Spec.Pool), func(key string) bool { return !slices.Contains(named, key) })
 	}
