@@ -189,7 +189,7 @@ func (a *app) setTaskCmd() *cobra.Command {
 	}
 	c := &cobra.Command{
 		Use:   "set TASK...",
-		Short: "Change a task's time limit, priority, queue TTL, start time, kind of GPU or partition",
+		Short: "Change a task's time limit, priority, queue TTL, start time, kind or partition",
 		Args:  cobra.MinimumNArgs(1),
 	}
 	c.RunE = func(c *cobra.Command, args []string) (err error) {

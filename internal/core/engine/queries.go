@@ -203,7 +203,7 @@ func (e *Engine) ReasonFor(t *Task, v Viewer) work.Reason {
 
 // AwaitsMaintenance reports whether an eligible task cannot start until a maintenance window has ended.
 func (e *Engine) AwaitsMaintenance(t *Task) bool {
-	defer t.TryShortestLimit()()
+	defer state.TryShortestLimit(t)()
 	return !t.Spec.Request.NeedsNoGPU() && e.placer.AwaitsMaintenance(t)
 }
 

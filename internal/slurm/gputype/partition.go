@@ -113,7 +113,7 @@ func Choose(site apitype.SlurmSite, list string) (choices []Choice, unknown []st
 }
 
 func (c Choice) union(other Choice) Choice {
-	names := append(c.Names, other.Names...)
+	names := slices.Concat(c.Names, other.Names)
 	switch {
 	case other.lacks != "":
 	case c.lacks != "":

@@ -16,7 +16,7 @@ func (sc *Scheduler) placeWithLowerLimit(t *state.Task, backfilling *state.Reser
 		return false
 	}
 	return slices.ContainsFunc(sc.lowerLimits(t, w), func(limit time.Duration) bool {
-		defer t.TryLimit(limit)()
+		defer state.TryLimit(t, limit)()
 		if backfilling == nil {
 			return sc.tryPlace(t, nil, state.Backfill{}) == placed
 		}
@@ -30,13 +30,13 @@ func (sc *Scheduler) mayBackfillWithLowerLimit(t *state.Task, w filter.Window) b
 	if !t.MayLowerLimit() {
 		return false
 	}
-	defer t.TryShortestLimit()()
+	defer state.TryShortestLimit(t)()
 	return sc.backfill.MayBackfill(t, w)
 }
 
 // fitsWithShortestLimit spares a task that cannot start a search for each booking.
 func (sc *Scheduler) fitsWithShortestLimit(t *state.Task) bool {
-	defer t.TryShortestLimit()()
+	defer state.TryShortestLimit(t)()
 	parts, _ := sc.placer.Choose(t, sc.placer.Query(t))
 	return parts != nil
 }

@@ -396,7 +396,7 @@ func (sc *Scheduler) tryPlace(t *state.Task, backfilling *state.Reservation, ter
 	case parts != nil && sc.pools.AboveFloor(t) && sc.placer.GathersGPUs(t.Pool):
 		return backingOff
 	case parts != nil:
-		f := state.Placed{Parts: parts, Loan: sc.placer.LoanFor(t, parts), KeepsLentGPUs: sc.placer.KeepsLentGPUs(t, parts), LoweredLimit: t.LoweredLimit}
+		f := state.Placed{Parts: parts, Loan: sc.placer.LoanFor(t, parts), KeepsLentGPUs: sc.placer.KeepsLentGPUs(t, parts), LoweredLimit: t.TrialLimit}
 		if backfilling != nil && backfilling.ConflictsWith(parts) {
 			f.Backfill = terms
 		}

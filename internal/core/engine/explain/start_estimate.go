@@ -300,7 +300,7 @@ func (es *Estimator) addQueue(p *state.Pool, likely, late *simulation) {
 		median, p90 := es.runTimeOrLimit(t, predicted)
 		x := queuedTask{subQueueRequest: request, task: t, runTime: work.Time(median), runsToLimit: !isPrediction(predicted)}
 		x.latestOn = onDemand(len(groups), func(i int) latestStart {
-			defer t.TryShortestLimit()()
+			defer state.TryShortestLimit(t)()
 			r := groups[i].reservation
 			latest := latestStart{beforeBooking: state.Never, asBackfill: es.latestBackfill(t, r, windows[r])}
 			if b := groups[i].booking; b != nil && b.Tenant != t.Tenant() {

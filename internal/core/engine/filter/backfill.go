@@ -347,7 +347,7 @@ func (bf *Backfill) HoldersOf(gpu int, t *state.Task) []*state.Lease {
 // UnreservableGPUs lists the GPUs that t may not use, except those that only a short park keeps from it, and those
 // that it could use with a lower time limit that it accepts.
 func (bf *Backfill) UnreservableGPUs(t *state.Task) []int {
-	defer t.TryShortestLimit()()
+	defer state.TryShortestLimit(t)()
 	lent := slices.DeleteFunc(bf.placer.ForbiddenLentGPUs(t), func(g int) bool { return len(bf.BrieflyParkedOn(g, t)) > 0 })
 	return append(bf.placer.ExcludedGPUs(t, ByParkedTask), lent...)
 }

@@ -32,7 +32,7 @@ func (ts *TaskStore) recordAttempt(t *Task) {
 }
 
 // shiftAttempts keeps the attempts in step with the task's other times. It replaces the list for the same reason.
-func (t *Task) shiftAttempts(by time.Duration) {
+func (*TaskStore) shiftAttempts(t *Task, by time.Duration) {
 	t.EarlierAttempts = slices.Clone(t.EarlierAttempts)
 	for i := range t.EarlierAttempts {
 		work.Shift(by, &t.EarlierAttempts[i].Started, &t.EarlierAttempts[i].Ended)

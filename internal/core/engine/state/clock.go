@@ -108,12 +108,12 @@ func (ts *TaskStore) keepAppointments() {
 }
 
 // shift replaces what a snapshot or a fact may share.
-func (*TaskStore) shift(t *Task, by time.Duration) {
+func (ts *TaskStore) shift(t *Task, by time.Duration) {
 	work.Shift(by, &t.Submitted, &t.EligibleSince, &t.StartedAt, &t.CheckpointedAt, &t.DetachedAt,
 		&t.AnnouncedDeadlines.RunDeadline, &t.AnnouncedDeadlines.IdleDeadline, &t.Backfill.Until,
 		&t.QueuedAt, &t.FirstSince, &t.LegacyDue, &t.Utilisation.Since, &t.SortKey, &t.Item.SortKey,
 		&t.NextPreemptAt, &t.FailedSearch.Until, &t.TTL.QueuedAt, &t.TTL.Due, &t.ExpectedEnd, &t.PredictedAt)
-	t.shiftAttempts(by)
+	ts.shiftAttempts(t, by)
 	if t.PlannedRestart != nil {
 		t.PlannedRestart = new(*t.PlannedRestart)
 		work.Shift(by, &t.PlannedRestart.At)

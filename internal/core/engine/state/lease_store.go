@@ -368,7 +368,7 @@ func (ls *LeaseStore) detach(t *Task) {
 		t.WakeRequested = false
 		t.PinnedToOriginalGPUs = false
 		t.Backfill = Backfill{}
-		t.LoweredLimit = 0
+		ls.restoreLimit(t)
 	}
 	l := t.CurrentLease
 	if l == nil {

@@ -1,6 +1,9 @@
 package state
 
-import "time"
+import (
+	"cmp"
+	"time"
+)
 
 // A task with a minimum time limit (Spec.MinRuntime, Slurm's --time-min) may start with less than its own limit, so that it
 // ends before a booking or a reservation. The lower limit holds for that attempt only: a requeued task asks for all again.
@@ -15,22 +18,23 @@ func (t *Task) LimitAllowing(d time.Duration) time.Duration {
 	return d + t.PriorRunTime - t.UncountedRunTime
 }
 
-// TryLimit gives a queued task a lower limit until undo is called, so that every rule judges it by that. If the task is
-// placed meanwhile, the fact Placed decides its limit.
-func (t *Task) TryLimit(limit time.Duration) (undo func()) {
-	before := t.LoweredLimit
-	t.LoweredLimit = limit
-	return func() {
-		if t.IsQueued() {
-			t.LoweredLimit = before
-		}
-	}
+// attemptLimit is the lower limit that the task has or is being tried with, or 0.
+func (t *Task) attemptLimit() time.Duration { return cmp.Or(t.TrialLimit, t.LoweredLimit) }
+
+// TryLimit has every rule judge a queued task by a lower limit, until undo is called.
+func TryLimit(t *Task, limit time.Duration) (undo func()) {
+	before := t.TrialLimit
+	t.TrialLimit = limit
+	return func() { t.TrialLimit = before }
 }
 
 // TryShortestLimit is TryLimit with the least that a task accepts. It does nothing to a task without a minimum.
-func (t *Task) TryShortestLimit() (undo func()) {
+func TryShortestLimit(t *Task) (undo func()) {
 	if !t.MayLowerLimit() {
 		return func() {}
 	}
-	return t.TryLimit(t.LimitAllowing(t.Spec.MinRuntime))
+	return TryLimit(t, t.LimitAllowing(t.Spec.MinRuntime))
 }
+
+// restoreLimit gives a task its own time limit again.
+func (*LeaseStore) restoreLimit(t *Task) { t.LoweredLimit = 0 }

@@ -77,8 +77,8 @@ func (t *Task) GPUTime(d time.Duration) int64 {
 
 // RunTimeLimit is the task's time limit over all attempts, or 0. Only an operator can lift the pool's limit.
 func (t *Task) RunTimeLimit() time.Duration {
-	if t.LoweredLimit > 0 {
-		return t.LoweredLimit
+	if lowered := t.attemptLimit(); lowered > 0 {
+		return lowered
 	}
 	requested, poolLimit := t.Spec.MaxRuntime, t.PoolLimit().MaxRun
 	if !t.Spec.RuntimeLimitExempt && (requested == 0 || poolLimit > 0 && poolLimit < requested) {
@@ -112,7 +112,7 @@ func (t *Task) LosesPosition() bool {
 
 // HasPoolLimit reports whether the time limit is the pool's. Only then is the task warned first.
 func (t *Task) HasPoolLimit() bool {
-	return t.LoweredLimit == 0 && t.RunTimeLimit() != t.Spec.MaxRuntime
+	return t.attemptLimit() == 0 && t.RunTimeLimit() != t.Spec.MaxRuntime
 }
 
 // RunDeadline is when a task reaches its time limit, or 0. A parked task has a deadline too, because it still holds

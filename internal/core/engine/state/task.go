@@ -135,6 +135,7 @@ type taskCaches struct {
 	TTL                      TTLUse          `json:"-"`
 	Window                   *elastic.Window `json:"-"` // see usageWindow in package idle
 	UnjournaledUsage         *work.Usage     `json:"-"` // GPU samples that no exit has journaled yet
+	TrialLimit               time.Duration   `json:"-"` // see TryLimit
 	ExpectedEnd, PredictedAt work.Time       `json:"-"` // see Predictor.ExpectedEnd
 }
 

@@ -24,7 +24,7 @@ func (ts *TaskStore) applyChanged(f SpecChanged) {
 	t.Prediction = *cmp.Or(f.Prediction, &t.Prediction)
 	t.ExpectedEnd = 0 // Drop the cached prediction.
 	if f.ReplacesLimit {
-		t.LoweredLimit = 0
+		ts.leases.restoreLimit(t)
 	}
 	t.Amended = f.Amended
 	t.PriorityGranted = f.PriorityGranted
