@@ -388,7 +388,8 @@ func (h *HistoryChecker) CheckRecovery(e *Engine) error {
 // durableTimers lists the future timers that replay and restore must reproduce. The other kinds are set afresh after
 // a restart.
 func (e *Engine) durableTimers() []timer.Timer {
-	volatile := []timer.Kind{timer.TTL, timer.TTLStopwatches, timer.Preempt, timer.Lease, timer.Idle, timer.Resize, timer.RecoveryGraceEnd, timer.ClaimEnd}
+	volatile := []timer.Kind{timer.TTL, timer.TTLStopwatches, timer.Preempt, timer.Lease, timer.Idle, timer.Resize, timer.RecoveryGraceEnd, timer.ClaimEnd,
+		timer.KeptLimitReview}
 	out := slices.DeleteFunc(slices.Clone(e.env.Timers.All()), func(t timer.Timer) bool {
 		return t.At <= e.env.Now || slices.Contains(volatile, t.Kind) || !e.isCurrent(t)
 	})

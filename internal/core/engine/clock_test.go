@@ -17,7 +17,7 @@ const year = 365 * 24 * time.Hour
 var timesThatStay = strings.Fields(`
 	Booking.From Booking.To Spec.Begin Spec.Deadline Termination.Until
 	Token.Created Token.Rotated Token.Expires Token.PreviousExpires Tenant.Created
-	FaultRecord.At VerdictRecord.At ModeChange.At TaskStore.PurgedUntil Floor.UsedAt Floor.Until Floor.MovesEnd`)
+	FaultRecord.At VerdictRecord.At ModeChange.At TaskStore.PurgedUntil Floor.UsedAt Floor.Until Floor.MovesEnd Override.Until wideTasks.now`)
 
 // unexaminedTypes hold scratch values, or mix appointments with durations and have tests of their own.
 var unexaminedTypes = strings.Fields(`timer.Heap state.Clock state.Output calendar.Calendar queue.Walk control.PostponedPurge`)

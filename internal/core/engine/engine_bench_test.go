@@ -135,17 +135,25 @@ func BenchmarkTenants(b *testing.B) {
 	}
 }
 
-// BenchmarkLimits is BenchmarkTenants' next under quota limits. Most tenants are at a tight limit, and none reaches a loose one.
+// BenchmarkLimits is BenchmarkTenants' next under the quota limits of each tenant, or of ten teams. Most are at a tight limit,
+// and none reaches a loose one.
 func BenchmarkLimits(b *testing.B) {
+	const teams = 10
 	for _, n := range []int{100, 1_000} {
 		for _, c := range []struct {
-			name string
-			gpus float64 // the sum of all limits
-		}{{"none", 0}, {"tenants/loose", 9_000}, {"tenants/tight", 1_000}} {
+			name           string
+			tenants, teams float64 // the sum of their limits; teams exist if it is not 0
+		}{{"none", 0, 0}, {"tenants-loose", 9_000, 0}, {"tenants-tight", 1_000, 0}, {"teams-loose", 0, 9_000}, {"teams-tight", 0, 900}} {
 			b.Run(fmt.Sprint("tenants=", n, "/limits=", c.name), func(b *testing.B) {
 				w := newTenantsWorld(1_000, 1, n)
+				file := ConfigureTenants{Teams: make([]work.Tenant, teams)}
 				for i := range n {
-					w.step(SetTenant{work.Tenant{Name: fmt.Sprint("t", i), LimitGPUs: c.gpus / float64(n)}})
+					name, team := fmt.Sprint("t", i), &file.Teams[i*teams/n]
+					w.step(SetTenant{work.Tenant{Name: name, LimitGPUs: c.tenants / float64(n)}})
+					team.Name, team.LimitGPUs, team.Members = fmt.Sprint("team/", i*teams/n), c.teams/teams, append(team.Members, name)
+				}
+				if c.teams > 0 {
+					w.step(file)
 				}
 				benchFinish(b, w, 1000)
 			})

@@ -98,6 +98,8 @@ func TestLabsDrawEverySetting(t *testing.T) {
 		"Pool.Hosts Pool.BorrowFrom Pool.LendGPUs Pool.ScaleOutEvery Pool.OnKubernetes Tenant.Namespaces",
 		// This concerns only the models, whose labs are drawn in lab/serving.
 		"Tenant.ZeroGuarantee",
+		// TestTeamsInRandomHistories draws these.
+		"Tenant.Team Tenant.ChosenTeam Tenant.Members Tenant.Position Tenant.Overrides",
 		// These tune the resizing of running tasks, which keeps no GPU empty.
 		"PoolElastic.LowUtilisation PoolElastic.HighUtilisation PoolElastic.TargetUtilisation PoolElastic.MinSliceMilli PoolElastic.MaxSliceMilli",
 		"PoolElastic.RestartNotice PoolElastic.MaxPoolRestartsPerHour PoolElastic.MaxTaskRestartsPerHour",

@@ -46,9 +46,11 @@ func (e *Engine) WhyCannotBeListed(tenant, team string) string {
 	return ""
 }
 
-func (e *Engine) setOverrideTimer(t work.Tenant) {
-	if at := t.NextOverrideEnd(); at != 0 {
-		e.env.Timers.Add(at, timer.OverrideEnd, work.Owner{})
+func (e *Engine) setOverrideTimers(t work.Tenant) {
+	for _, o := range t.Overrides {
+		if !o.Missed {
+			e.env.Timers.Add(o.Until, timer.OverrideEnd, work.Owner{})
+		}
 	}
 }
 

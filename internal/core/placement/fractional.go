@@ -122,6 +122,8 @@ func (s *search) scanShared(mi *modelIndex, fit work.Fit, key string) {
 // MayHaveRoom is false only if no search would put a member of a query on a GPU, because of what that GPU holds.
 func (c *Cluster) MayHaveRoom(n int, q *Query) bool {
 	switch g := c.GPUs[n]; {
+	case g.Removed():
+		return false
 	case g.IsUnallocated():
 		return true
 	case !q.Request.IsFractional():

@@ -217,6 +217,10 @@ func (w *world) reconfigure() {
 		}
 	}
 	w.recordFault("config_change")
+	if w.plan.profile.teams && w.chance(70) {
+		w.applyEventNow(engine.AdminChange{Change: w.randomTeamChange()})
+		return
+	}
 	pools := w.randomPools()
 	w.applyEventNow(pick[engine.Event](w,
 		engine.SetPools{Pools: pools},

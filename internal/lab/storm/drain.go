@@ -30,7 +30,8 @@ func (w *world) drain() {
 		w.restart()
 	}
 	w.skew = max(0, w.engine().Now().Sub(w.now)) // Catch up with the engine's clock, which never goes back.
-	for _, t := range w.engine().Tenants() {     // Quotas may rightly keep a suspended or non-preemptible task waiting.
+	w.removeTeams()
+	for _, t := range w.engine().Tenants() { // Quotas may rightly keep a suspended or non-preemptible task waiting.
 		t.LimitGPUs = 0
 		t.MaxRunning = 0
 		t.GuaranteeGPUs = 0

@@ -69,6 +69,7 @@ type profile struct {
 	idleTasks      bool // tasks have whole GPUs and leave them idle: they are parked, lent and woken
 	resizableTasks bool // tasks may be resized and moved
 	quotaLimits    bool // tenants and pools have limits
+	teams          bool // tenants join and leave teams, and quotas are set for a time
 	noFaults       bool
 	manyFaults     bool // faults are three times as likely
 }
@@ -87,6 +88,7 @@ func planOf(seed uint64, n int) plan {
 	oneIn := func(in int) bool { return rng.IntN(in) == 0 }
 	p := plan{seed: seed, profile: profile{idleTasks: oneIn(3), quotaLimits: oneIn(2), noFaults: oneIn(12), manyFaults: oneIn(4)}}
 	p.profile.resizableTasks = !p.profile.idleTasks && oneIn(3)
+	p.profile.teams = stats.NewRand(seed, 12).IntN(4) == 0
 	w := weights
 	for a := actCrash; a < actionCount; a++ {
 		switch {
@@ -101,6 +103,9 @@ func planOf(seed uint64, n int) plan {
 		w[actSampleUsage] *= 2
 		w[actSubmit] /= 2
 		w[actExit] = 2
+	}
+	if p.profile.teams {
+		w[actReconfigure] *= 3
 	}
 	total := stats.Sum(w[:])
 	for range min(rng.IntN(10), n/10) { // Start with some tasks for the faults to hit.

@@ -44,7 +44,7 @@ func checkFaultCoverage(t *testing.T, r *Result) {
 			t.Errorf("fault %s is not in the list", f)
 		}
 	}
-	for _, kind := range []string{"task.submitted", "task.suspended", "task.resumed", "part.resized", "task.movefailed", "part.freeretry", "member.unclear"} {
+	for _, kind := range []string{"task.submitted", "task.suspended", "task.resumed", "part.resized", "task.movefailed", "part.freeretry", "member.unclear", "team.set", "team.removed"} {
 		if r.FactsByKind[kind] == 0 {
 			t.Errorf("fact %s never happened in %d histories", kind, r.Seeds)
 		}

@@ -182,6 +182,9 @@ func simulate(p plan, log *strings.Builder) (out outcome) {
 		engine.SetTenant{Tenant: w.randomTenant("c")}, w.observe()} {
 		w.applyEventNow(ev)
 	}
+	if p.profile.teams {
+		w.formTeam()
+	}
 
 	for _, s := range p.steps {
 		w.pcg.Seed(s.seed, 5)

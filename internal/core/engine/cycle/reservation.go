@@ -56,7 +56,7 @@ func (rs *Reserver) reserve(t *state.Task) {
 	}
 	own := t.Reservation()
 	ahead, behind := rs.splitByTurn(t)
-	if rs.AllClaimed(t, ahead) {
+	if rs.placer.AllClaimed(t, ahead) {
 		if own != nil {
 			rs.keepOnly(own, nil)
 		}
@@ -124,29 +124,6 @@ func (rs *Reserver) claimOf(t *state.Task, parts []work.Part) func(gpu int) bool
 		return len(gpus) > 0 && rs.Cluster.ModelOf(g) == rs.Cluster.ModelOf(gpus[0]) &&
 			rs.Cluster.AllowsHost(&t.Spec.Request, rs.HostAt(rs.GPUAt(g).Host))
 	}
-}
-
-// claimedModel returns the GPU model that a reservation claims on all hosts that t may use, if there is one.
-func (rs *Reserver) claimedModel(r *state.Reservation, t *state.Task) (model int, ok bool) {
-	theirs, ours := &rs.Tasks[r.Task].Spec.Request, &t.Spec.Request
-	sameHosts := theirs.NodeSet == ours.NodeSet && slices.Equal(theirs.Hosts, ours.Hosts)
-	anyHost := theirs.NodeSet == "" && len(theirs.Hosts) == 0
-	for _, p := range r.Parts {
-		if len(p.Slices) > 0 {
-			return rs.Cluster.ModelOf(p.Slices[0].GPU), anyHost || sameHosts
-		}
-	}
-	return 0, false
-}
-
-// AllClaimed reports whether reservations claim every GPU model that t can use. It spares most tasks a search.
-func (rs *Reserver) AllClaimed(t *state.Task, reservations []*state.Reservation) bool {
-	return !slices.ContainsFunc(rs.Cluster.CandidateModels(t.Pool.Name, t.Request()), func(model int) bool {
-		return !slices.ContainsFunc(reservations, func(r *state.Reservation) bool {
-			claimed, ok := rs.claimedModel(r, t)
-			return ok && claimed == model
-		})
-	})
 }
 
 // ChooseParts returns what to reserve for t outside the claims of the reservations ahead of it, or nil.

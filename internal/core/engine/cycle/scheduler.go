@@ -73,6 +73,7 @@ const (
 // Run schedules every pool that has new tasks or needs a full pass. A backlogged pool, whose queue is longer than its
 // BacklogThreshold, then gets another pass if it may borrow GPUs from another pool.
 func (sc *Scheduler) Run() {
+	timesKept := sc.placer.TimesKept
 	for _, p := range sc.pools.All {
 		if p.ConfigPosition == work.PoolRemoved && (p.NeedsPass || len(p.Arrivals) > 0) {
 			sc.migrateQueue(p)
@@ -91,6 +92,9 @@ func (sc *Scheduler) Run() {
 			sc.pass(p)
 			sc.pools.MarkScheduled(p)
 		}
+	}
+	if sc.placer.TimesKept != timesKept {
+		sc.planKeptLimitReview()
 	}
 }
 
@@ -159,7 +163,7 @@ func (sc *Scheduler) mayBackfillOrReserve(p *state.Pool, t *state.Task) bool {
 		closesIt := r.IsOpen(sc.Now) && !sc.RunsToCompletion(t)
 		return closesIt || sc.backfill.HasRoom(r) && sc.backfill.MayBackfill(t, sc.backfill.WindowOf(r))
 	}
-	return slices.ContainsFunc(reservations, mayBackfill) || sc.reserver.Reserves(t) && !sc.reserver.AllClaimed(t, reservations)
+	return slices.ContainsFunc(reservations, mayBackfill) || sc.reserver.Reserves(t) && !sc.placer.AllClaimed(t, reservations)
 }
 
 // pass visits a pool's queue in rank order. The pass restarts whenever a reservation ends or moves, so that the
@@ -193,6 +197,7 @@ func (sc *Scheduler) walk(p *state.Pool) (done bool) {
 	p.BackfillSubQueues = p.BackfillSubQueues[:0]
 	sc.reserver.beginPass(p)
 	restarts, unvisited := p.PassRestarts, p.BackfillReservations()
+	tried := map[work.TaskID]bool{}
 	for w := p.Queue.Walk(sc.pools.Rank(p)); ; {
 		subQueue, item, ok := w.Next()
 		if !ok {
@@ -206,6 +211,9 @@ func (sc *Scheduler) walk(p *state.Pool) (done bool) {
 			}
 			return goesFirst || r.Task == t.ID
 		})
+		if p.PassRestarts == restarts {
+			sc.attemptWideTasksAhead(t, tried)
+		}
 		if p.PassRestarts != restarts {
 			return false
 		}

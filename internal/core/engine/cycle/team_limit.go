@@ -1,25 +1,40 @@
 package cycle
 
 import (
-	"slices"
-
 	"github.com/gpupool/gpupool/internal/core/engine/state"
 	"github.com/gpupool/gpupool/internal/core/engine/timer"
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// A team's limit is kept for a wide task (filter/team_wide.go). This file finds the moments at which that ends, although no
-// GPU becomes free.
+// A team's limit is kept for a wide task (filter/team_wide.go). This file gives that task its turn, and finds the moments
+// at which the keeping ends although no GPU becomes free.
+
+// attemptWideTasksAhead tries the tasks that t would otherwise pass. It skips those that this walk has tried before, and stops
+// if the pass must begin again.
+func (sc *Scheduler) attemptWideTasksAhead(t *state.Task, tried map[work.TaskID]bool) {
+	if sc.pools.Quota.KeepingTeamOf(t.Tenant()) == "" || !sc.placer.MayPassWideTasks(t) {
+		return
+	}
+	restarts := t.Pool.PassRestarts
+	for _, wide := range sc.placer.WideTasksAhead(t) {
+		if !tried[wide.ID] && t.Pool.PassRestarts == restarts {
+			tried[wide.ID] = true
+			if sc.attempt(wide) == placed {
+				sc.pools.RestartPass(t.Pool) // The walk cannot go on without a task that it has not visited.
+			}
+		}
+	}
+}
 
 // mayUnblockTeam reports whether a task that has just started may have kept its team's limit from narrower ones.
 func (sc *Scheduler) mayUnblockTeam(t *state.Task) bool {
-	return sc.pools.Quota.LimitedTeamOf(t.Tenant()) != "" && t.Request().GPUs > 0 && t.Pool.Shares.PartyWaits(t.Tenant())
+	return sc.pools.Quota.KeepingTeamOf(t.Tenant()) != "" && t.Request().GPUs > 0 && t.Pool.Shares.PartyWaits(t.Tenant())
 }
 
-// PlanKeptLimitReview follows a scheduling cycle. It sets a timer for when the next running task begins to count as endless.
-func (sc *Scheduler) PlanKeptLimitReview() {
-	hasPassed := slices.ContainsFunc(sc.pools.All, func(p *state.Pool) bool { return p.Scheduled })
-	if !hasPassed || !sc.placer.HasWideTasks() {
+// planKeptLimitReview follows a scheduling cycle in which a team's quota was kept. It sets a timer for when the next running
+// task begins to count as endless. Tasks that start later do so later, so one timer at a time is enough.
+func (sc *Scheduler) planKeptLimitReview() {
+	if sc.NextKeptLimitReview > sc.Now {
 		return
 	}
 	next := state.Never
@@ -28,8 +43,8 @@ func (sc *Scheduler) PlanKeptLimitReview() {
 			next = min(next, at)
 		}
 	}
-	if next != sc.NextKeptLimitReview && next < state.Never {
+	if next < state.Never {
 		sc.Timers.Add(next, timer.KeptLimitReview, work.Owner{})
+		sc.NextKeptLimitReview = next
 	}
-	sc.NextKeptLimitReview = next
 }

@@ -65,7 +65,8 @@ func (es *Estimator) latestStarts(p *state.Pool, simulated []queuedTask) map[wor
 			}
 		}
 		hasBound := at != 0 && !x.blocked && !slices.ContainsFunc(x.models, func(m int) bool { return unbounded[m] })
-		if hasBound && (!hasEarlier[tenant] || !es.mayReachLimit(t, at, holdings[tenant])) { // That test is the slow one.
+		isQuotaKnown := es.placer.Quota.LimitedTeamOf(tenant) == "" && !es.placer.Quota.MayChangeBy(tenant, at) // Team mates can fill a limit.
+		if hasBound && isQuotaKnown && (!hasEarlier[tenant] || !es.mayReachLimit(t, at, holdings[tenant])) {    // That test is the slow one.
 			out[t.ID] = filter.TruncateToMinute(at.Add(time.Minute))
 			if x.runTime > 0 {
 				end = at + x.runTime
@@ -98,10 +99,9 @@ func (es *Estimator) holdingsAtLimits() map[string][]holding {
 	return all
 }
 
-// mayReachLimit reports whether a limit of its array, tenant or team could stop a task at some time, beside the tenant's others.
+// mayReachLimit reports whether a limit of its array or tenant could stop a task at some time, beside the tenant's others.
 func (es *Estimator) mayReachLimit(t *state.Task, at work.Time, others []holding) bool {
-	dependsOnMates := es.placer.Quota.LimitedTeamOf(t.Tenant()) != ""
-	if t.SubQueueKey.Array != 0 || dependsOnMates || es.placer.Quota.MayChangeBy(t.Tenant(), at) {
+	if t.SubQueueKey.Array != 0 {
 		return true
 	}
 	if !es.placer.Quota.HasLimits(t.Tenant()) {

@@ -38,6 +38,9 @@ type Placer struct {
 	Guarantees *Guarantees
 
 	wide wideTasks
+
+	// TimesKept counts the checks that found a team's quota kept for a wide task.
+	TimesKept uint64
 }
 
 // NewPlacer takes the stores and components that it uses.
@@ -131,6 +134,9 @@ func (pl *Placer) chooseAmongVisible(t *state.Task, q placement.Query) ([]work.P
 	spread := slices.DeleteFunc(state.GPUsOf(state.GPUsOnly(parts)), alreadyNonPreemptible)
 	// Allow those non-preemptible GPUs plus the first n others of the rejected placement, for n = 0, 1, 2 and so on.
 	for n := range min(len(spread), maxRepacks) {
+		if n == 0 && reason.Code != work.WaitGuarantee { // That would allow no GPU.
+			continue
+		}
 		if packed := pl.findAmong(t, q, func(g int) bool { return alreadyNonPreemptible(g) || slices.Contains(spread[:n], g) }); packed != nil {
 			return packed, work.Reason{}
 		}

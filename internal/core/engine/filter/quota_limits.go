@@ -46,7 +46,10 @@ func (pl *Placer) WhyOverLimit(t *state.Task) work.Reason {
 	if reason := pl.whyOverTeamQuota(t); reason.Code != "" {
 		return reason
 	}
-	return pl.whyArrayIsFull(t)
+	if reason := pl.whyArrayIsFull(t); reason.Code != "" {
+		return reason
+	}
+	return pl.whyGuaranteeKeptForWideTask(t)
 }
 
 func (pl *Placer) whyArrayIsFull(t *state.Task) work.Reason {
@@ -61,6 +64,9 @@ func (pl *Placer) whyArrayIsFull(t *state.Task) work.Reason {
 //   - the GPU limit, including GPUs that the entry is charged for but does not hold;
 //   - the GPU limit, applied to the GPUs that the entry's CPU and memory use would leave unusable.
 func (pl *Placer) whyOverQuota(entry string, t *state.Task) work.Reason {
+	if pl.hasAmpleRoom(entry, t) {
+		return work.Reason{}
+	}
 	need := pl.DemandOf(t)
 	if reason := pl.whyNoneLeft(entry, t, need); reason.Code != "" {
 		return reason
@@ -76,6 +82,16 @@ func (pl *Placer) whyOverQuota(entry string, t *state.Task) work.Reason {
 		}
 	}
 	return pl.whyStrandsGPUs(entry, t, need)
+}
+
+// hasAmpleRoom is a shortcut for whyOverQuota. It is true only if that would find nothing.
+func (pl *Placer) hasAmpleRoom(entry string, t *state.Task) bool {
+	isPreempting := func(p *state.Pool) bool { return slices.ContainsFunc(p.Reservations, (*state.Reservation).Preempts) }
+	if !t.IsQueued() || t.OnEndOf != 0 || len(pl.Leases.ParkedTasksByGPU) > 0 || slices.ContainsFunc(pl.Pools.All, isPreempting) {
+		return false
+	}
+	r := t.Request()
+	return pl.Quota.HasAmpleRoom(entry, t.Pool.Name, state.Demand(r, r.MemberCount()*(1000*max(r.GPUs, 1)+r.QuotaOnlyMilli)+pl.widestMilli(entry)))
 }
 
 // whyNoneLeft checks an entry's overall limits, and what is set aside for its tasks that are preempting others, or waking, or

@@ -94,8 +94,11 @@ func (q *Ledger) capacity() (sum int) {
 	return sum
 }
 
-// InvalidateGuarantees must be called when tenants or the capacity of pools change.
-func (q *Ledger) InvalidateGuarantees() { q.inForce, q.roundedUp = nil, nil }
+// InvalidateGuarantees must be called when tenants, pools or hardware change.
+func (q *Ledger) InvalidateGuarantees() {
+	q.inForce, q.roundedUp = nil, nil
+	q.generation++
+}
 
 // Headroom is how much more a tenant can take within its guaranteed quota, in thousandths of a GPU. Everything that it
 // blocks for other tenants counts as taken. The result is negative if the tenant is borrowing.

@@ -41,11 +41,44 @@ func (q *Ledger) HasLimits(tenant string) bool {
 	return q.HasOwnLimits(tenant) || q.LimitedTeamOf(tenant) != ""
 }
 
+// LimitsRunningTasks reports whether a tenant or its team has a limit on the number of running tasks.
+func (q *Ledger) LimitsRunningTasks(tenant string) bool {
+	for entry := range q.Levels(tenant) {
+		if limits := q.tenants[entry]; limits != nil && limits.MaxRunning > 0 {
+			return true
+		}
+	}
+	return false
+}
+
 // HasOwnLimits is HasLimits for one entry.
 func (q *Ledger) HasOwnLimits(entry string) bool {
 	limits := q.tenants[entry]
 	return limits != nil &&
 		(limits.LimitGPUs > 0 || limits.MaxRunning > 0 || limits.LimitCPUMilli > 0 || limits.LimitMemMiB > 0 || len(limits.LimitModels) > 0)
+}
+
+// HasAmpleRoom reports whether an entry is so far from all its limits that need fits wherever it is placed. need.Milli must
+// count whole GPUs. It answers for most tasks, at a fraction of the cost of the exact checks.
+func (q *Ledger) HasAmpleRoom(entry, pool string, need Usage) bool {
+	limits, u := q.tenants[entry], q.usage[entry]
+	if limits == nil || u == nil || len(u.pools) > 1 || len(u.pools) == 1 && u.pools[pool] == nil {
+		return false
+	}
+	gpus := cmp.Or(limits.LimitGPUs, maxGPUs)
+	for _, limit := range limits.LimitModels { // map order is irrelevant: a minimum
+		gpus = min(gpus, limit)
+	}
+	total, milli := u.Plus(need), u.Milli
+	if h := u.pools[pool]; h != nil {
+		milli = max(milli, 1000*len(h.gpus))
+	}
+	if milli+need.Milli > int(gpus*1000) || exceeds(0, total.Running, limits.MaxRunning) ||
+		exceeds(0, total.CPUMilli, limits.LimitCPUMilli) || exceeds(0, total.MemMiB, limits.LimitMemMiB) {
+		return false
+	}
+	cpu, memory := q.cluster.GPUEquivalent(pool, total.CPUMilli, total.MemMiB)
+	return max(cpu, memory)+2 <= int(gpus*1000) // The exact check rounds two terms.
 }
 
 // WhyOverLimit returns the limit that an entry would exceed by adding need. The code is empty if there is none.

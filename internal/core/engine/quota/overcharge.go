@@ -24,15 +24,12 @@ type Overcharge struct {
 // Overcharge checks whether adding milli would take a tenant's charge over a limit.
 func (q *Ledger) Overcharge(tenant string, milli int) Overcharge {
 	over, limits := Overcharge{ledger: q, tenant: tenant}, q.tenants[tenant]
-	most := q.Charged(tenant).WholeGPUMilli
+	summary := q.summaryOf(tenant)
 	check := func(kind string, limit float64) {
 		// If milli is 0, only the current charge is checked, against the limit rounded up to whole GPUs. Without
 		// rounding, a tenant with a limit of 0.5 could never have a share that is charged as a whole GPU.
 		limitMilli := int(limit * 1000)
-		if most+milli <= limitMilli {
-			return
-		}
-		if charged := q.chargedOn(tenant, kind); charged+milli > Allowance(limitMilli) && (milli > 0 || charged > roundUp(limitMilli)) {
+		if charged := summary.chargedOn(kind); charged+milli > Allowance(limitMilli) && (milli > 0 || charged > roundUp(limitMilli)) {
 			over.kinds = append(over.kinds, kind)
 			over.Reason = work.WaitLimit.Reasonf("with this task, %s would keep %g GPUs or more from others, "+
 				"and its quota limit is %g; a GPU counts whole if it is shared without MIG, or lent by a parked task",
@@ -50,18 +47,47 @@ func (q *Ledger) Overcharge(tenant string, milli int) Overcharge {
 	return over
 }
 
-// chargedOn is a tenant's charge on the GPUs of a kind.
-func (q *Ledger) chargedOn(tenant, kind string) (milli int) {
-	for pool, h := range q.holdingsOf(tenant) { // map order is irrelevant: a sum of whole numbers
+// gpuSummary is what limits need to know of the GPUs that a tenant holds. A large one would otherwise be walked for each task.
+type gpuSummary struct {
+	generation uint64         // of the ledger
+	milli      int            // the charge on all GPUs
+	byModel    map[string]int // the same, by the key of their model
+	whole      []int          // the GPUs that count whole, in no order
+}
+
+func (q *Ledger) summaryOf(tenant string) *gpuSummary {
+	u := q.usage[tenant]
+	if u == nil {
+		return &gpuSummary{}
+	}
+	if u.summary != nil && u.summary.generation == q.generation {
+		return u.summary
+	}
+	sum := &gpuSummary{generation: q.generation, byModel: map[string]int{}}
+	for pool, h := range u.pools { // map order is irrelevant: sums of whole numbers, and a set
 		isTrusted := q.cluster.AllowsCrossTenantSharing(pool)
 		for n, use := range h.gpus { // map order is irrelevant: the same
-			switch {
-			case !isOfKind(q.cluster.GPUs[n], kind):
-			case use.countsWhole(isTrusted):
-				milli += 1000
-			default:
-				milli += use.milli
+			if use.countsWhole(isTrusted) {
+				sum.whole, use.milli = append(sum.whole, n), 1000
 			}
+			if g := q.cluster.GPUs[n]; !g.Removed() {
+				sum.milli += use.milli
+				sum.byModel[g.Model] += use.milli
+			}
+		}
+	}
+	u.summary = sum
+	return sum
+}
+
+// chargedOn is the charge on the GPUs of a kind.
+func (sum *gpuSummary) chargedOn(kind string) (milli int) {
+	if kind == work.AnyModel {
+		return sum.milli
+	}
+	for key, charged := range sum.byModel { // map order is irrelevant: a sum of whole numbers
+		if work.IsKind(kind, key) {
+			milli += charged
 		}
 	}
 	return milli
@@ -111,27 +137,14 @@ func (over Overcharge) MayLeaveRoom(query *placement.Query) bool {
 	if hasAllowedModel || query.Request.NeedsNoGPU() || query.Request.QuotaOnlyMilli > 0 {
 		return true
 	}
-	if h := q.holdingsOf(over.tenant)[query.Pool]; h != nil {
-		isTrusted := q.cluster.AllowsCrossTenantSharing(query.Pool)
-		for n, use := range h.gpus { // map order is irrelevant: any will do
-			if use.countsWhole(isTrusted) && q.cluster.MayHaveRoom(n, query) {
-				return true
-			}
-		}
-	}
-	return false
-}
-
-func (q *Ledger) holdingsOf(tenant string) map[string]*holding {
-	if u := q.usage[tenant]; u != nil {
-		return u.pools
-	}
-	return nil
+	return slices.ContainsFunc(q.summaryOf(over.tenant).whole, func(n int) bool { return q.cluster.MayHaveRoom(n, query) })
 }
 
 func (q *Ledger) useOf(tenant string, gpu int) gpuUse {
-	if h := q.holdingsOf(tenant)[q.cluster.Hosts[q.cluster.GPUs[gpu].Host].Pool]; h != nil {
-		return h.gpus[gpu]
+	if u := q.usage[tenant]; u != nil {
+		if h := u.pools[q.cluster.Hosts[q.cluster.GPUs[gpu].Host].Pool]; h != nil {
+			return h.gpus[gpu]
+		}
 	}
 	return gpuUse{}
 }

@@ -2,7 +2,6 @@ package quota
 
 import (
 	"iter"
-	"slices"
 
 	"github.com/gpupool/gpupool/internal/core/work"
 )
@@ -71,8 +70,13 @@ func (q *Ledger) LimitedTeamOf(tenant string) string {
 	return ""
 }
 
-// AnyLimitedTeam reports whether any team has a limit.
-func (q *Ledger) AnyLimitedTeam() bool { return slices.ContainsFunc(q.teams, q.HasOwnLimits) }
+// KeepingTeamOf is TeamOf, if that team has a limit or a guarantee, which it can keep for one of its tasks.
+func (q *Ledger) KeepingTeamOf(tenant string) string {
+	if team := q.teamOf[tenant]; team != "" && (q.HasOwnLimits(team) || q.tenants[team].GuaranteeGPUs > 0) {
+		return team
+	}
+	return ""
+}
 
 // parties yields the teams, and the tenants without one, in no order.
 func (q *Ledger) parties() iter.Seq2[string, *work.Tenant] {

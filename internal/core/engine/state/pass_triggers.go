@@ -98,6 +98,8 @@ func (pt *PassTriggers) bumpGenerations(f Fact) {
 	}
 }
 
+const maxSubQueuesForEarlyPass = 100
+
 // requestPassForState handles a task that leaves the queue, returns to it, or ends.
 func (pt *PassTriggers) requestPassForState(f StateChanged) {
 	t := pt.Tasks[f.Task]
@@ -115,16 +117,18 @@ func (pt *PassTriggers) requestPassForState(f StateChanged) {
 		pt.pools.RequestPass(t.Pool)
 		pt.requestPassForTeam(t)
 	}
-	// The task stops counting against its tenant's limits. One of them caps concurrent on-end commands, the tasks
-	// that run when another task (OnEndOf) has ended.
-	if t.CurrentLease != nil && (t.OnEndOf != 0 || pt.quota.HasLimits(t.Tenant())) {
+	// The task stops counting against the limits on running tasks. One of them caps concurrent on-end commands, the tasks
+	// that run when another task (OnEndOf) has ended. Under the other limits it counts until it is freed, which has a pass
+	// of its own. A pass now only lets the first task reserve its GPUs earlier, which is not worth a long queue's walk.
+	isCheap := t.Pool.Queue.SubQueueCount() <= maxSubQueuesForEarlyPass
+	if t.CurrentLease != nil && (t.OnEndOf != 0 || pt.quota.LimitsRunningTasks(t.Tenant()) || isCheap && pt.quota.HasLimits(t.Tenant())) {
 		pt.pools.requestPassForTenant(t.Tenant())
 	}
 }
 
-// requestPassForTeam handles a change of a queued task for which its team's limit may be kept, in any pool.
+// requestPassForTeam handles a change of a queued task for which its team's quota may be kept, in any pool.
 func (pt *PassTriggers) requestPassForTeam(t *Task) {
-	if pt.quota.LimitedTeamOf(t.Tenant()) != "" {
+	if pt.quota.KeepingTeamOf(t.Tenant()) != "" {
 		pt.pools.requestPassForTenant(t.Tenant())
 	}
 }
