@@ -44,7 +44,7 @@ func eachSetting(path, tag string, v reflect.Value, visit func(string, reflect.V
 	case kind == reflect.Slice && v.Type().Elem().Kind() == reflect.Struct && path != "file.models":
 		v.Set(reflect.MakeSlice(v.Type(), 1, 1))
 		eachSetting(path, tag, v.Index(0), visit)
-	case kind == reflect.Struct:
+	case kind == reflect.Struct && v.Type() != reflect.TypeFor[time.Time]():
 		for f, field := range v.Fields() {
 			if name, _, _ := strings.Cut(f.Tag.Get(tag), ","); name != "-" {
 				eachSetting(path+"."+name, tag, field, visit)
@@ -132,6 +132,15 @@ func liveCases() map[string][2]string {
 		"file.tenants.limit_cpus":     {"limit_cpus: 1", ""},
 		"file.tenants.limit_memory":   {"limit_memory: 1GiB", ""},
 		"file.tenants.namespaces":     {"namespaces: [dev]", ""},
+
+		"file.teams.members":        {"members: [team], limit_gpus: 1", "members: [], limit_gpus: 1"},
+		"file.teams.limit_gpus":     {"members: [team], limit_gpus: 1", "members: [team]"},
+		"file.teams.guarantee_gpus": {"members: [team], guarantee_gpus: 4", "members: [team]"},
+		"file.teams.max_running":    {"members: [team], max_running: 1", "members: [team]"},
+		"file.teams.weight":         {"members: [team], weight: 100", "members: [team], weight: 0.01"},
+		"file.teams.limit_models":   {"members: [team], limit_models: {H100: 1}", "members: [team]"},
+		"file.teams.limit_cpus":     {"members: [team], limit_cpus: 1", "members: [team]"},
+		"file.teams.limit_memory":   {"members: [team], limit_memory: 1GiB", "members: [team]"},
 	}
 }
 
@@ -200,6 +209,9 @@ func outcome(t *testing.T, setting, from, to string) (got string) {
 		}
 		if kind == "file" {
 			text = "tenants: [{name: team, " + value + "}]"
+		}
+		if strings.HasPrefix(setting, "file.teams.") {
+			text = "tenants: [{name: team}]\nteams: [{name: lab, " + value + "}]"
 		}
 		c, err := config.Parse("settings", []byte(text+"\nqueue: {min_runtime: 10s}\naudit: {keep: false}")) // See withLeaderOf.
 		must(t, err)

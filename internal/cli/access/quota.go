@@ -94,6 +94,8 @@ func (a *app) quotaSetCmd() *cobra.Command {
 		switch {
 		case *toDefault && (setsQuota || anyChanged(c, "until")):
 			return cmdenv.Usagef("expected --default or quotas, got both: a tenant with a quota of its own does not follow the defaults")
+		case args[0] == work.TeamPrefix:
+			return cmdenv.Usagef("expected a team's name after %s, as in %[1]svision", work.TeamPrefix)
 		case *toDefault:
 			return a.resetQuota(ctx, api, args[0])
 		case !setsQuota:

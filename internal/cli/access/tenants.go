@@ -39,8 +39,15 @@ func (a *app) tenantsCmd() *cobra.Command {
 	c.AddCommand(
 		a.tenantCreateOrSetCmd("create", "Create a tenant and its first token", true),
 		a.tenantCreateOrSetCmd("set", "Change a tenant's quotas or fair-share weight", false),
-		a.RemoveNamed("tenant", "TENANT", "Remove a tenant that has no unfinished tasks, or a team as team/TEAM", (*client.Client).DeleteTenant))
+		cmdenv.RemoveCmd("TENANT", "Remove a tenant that has no unfinished tasks, or a team as team/TEAM", cobra.ExactArgs(1), a.WithClient(a.remove)))
 	return c
+}
+
+func (a *app) remove(ctx context.Context, api *client.Client, names []string) error {
+	if err := api.DeleteTenant(ctx, names[0]); err != nil {
+		return err
+	}
+	return a.PrintResult(map[string]string{"removed": names[0]}, "%s removed", work.DescribeHolder(names[0]))
 }
 
 // fetchTenants returns the tenant that is named, or else all.
@@ -106,7 +113,8 @@ func printTenantNotes(w io.Writer, tenants []apitype.Tenant) {
 		if t.Until != nil {
 			fmt.Fprintf(w, "\n%s has a temporary quota%s\n", t.Name, format.Printable(temporaryClause(t)))
 		}
-		if t.TeamProblem != "" {
+		isTeamsProblem := func(team apitype.Tenant) bool { return team.Problem == t.TeamProblem }
+		if t.TeamProblem != "" && !slices.ContainsFunc(tenants, isTeamsProblem) {
 			fmt.Fprintf(w, "\n%s\n", format.Printable(t.TeamProblem))
 		}
 		if t.Problem != "" {

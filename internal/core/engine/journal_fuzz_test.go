@@ -33,6 +33,10 @@ func sampleFacts() []Fact {
 		PoolSet{Pool: pool},
 		TenantSet{Tenant: work.Tenant{Name: "a", LimitGPUs: 1.5, GuaranteeGPUs: 0.5, MaxWaiting: 4, MaxRunning: 5, Weight: 2, Tokens: []string{"t"}}},
 		TenantRemoved{Name: "a"},
+		TeamSet{Team: work.Tenant{Name: "team/x", Members: []string{"a", "@g"}, Position: 1, Overrides: []work.Override{
+			{Until: 7, Fields: []work.QuotaField{work.FieldLimit}, Values: work.Tenant{LimitGPUs: 8}, Missed: true},
+		}}},
+		TeamRemoved{Name: "team/x"},
 		DefaultsSet{Defaults: work.Tenant{Name: work.TenantDefaultsName, LimitModels: map[string]float64{"T4": 0}, LimitCPUMilli: 1, LimitMemMiB: 2}},
 		TokenSet{Token: work.Token{ID: "i", Name: "n", Role: work.RoleViewer, Tenant: "a", ReadOnly: true, Hash: "h", PreviousHash: "o", PreviousExpires: 1, Created: 2, Rotated: 3, Expires: 4}},
 		TokenRemoved{ID: "i", Tenant: "a"},

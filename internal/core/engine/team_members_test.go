@@ -72,13 +72,15 @@ func TestAMemberHasNoGuarantee(t *testing.T) {
 	l.step(file)
 	l.step(SetGroups{Tenant: "ann", Groups: []string{"@v"}, Checked: []string{"@v"}, File: TenantFile(file)})
 	l.isIn("ann", "")
-	if why := l.e.WhyOutsideTeam("ann"); !strings.Contains(why, "add its 2 GPUs to the guaranteed quota of team v, and run gpupool quota set ann --guarantee 0") {
+	if why := l.e.WhyOutsideTeam("ann"); !strings.Contains(why, "add that to the guaranteed quota of team v, and run gpupool quota set ann --guarantee 0") {
 		t.Errorf("ann is outside because %q", why)
 	}
 	l.refuses(joins("ann", "v", 0), "add --guarantee 0")
 	l.step(SetTenant{work.Tenant{Name: "ann"}})
 	l.isIn("ann", "v")
 	l.refuses(SetTenant{work.Tenant{Name: "ann", GuaranteeGPUs: 1}}, "set that of team/v")
+
+	l.refuses(SetTenant{work.Tenant{Name: "bob", GuaranteeGPUs: 2}}, "tenant bob is in team v")
 
 	// The default guarantee keeps nobody out, and is not in force for a member.
 	l.step(SetTenant{work.Tenant{Name: "bob"}})

@@ -39,6 +39,6 @@ func CheckTeamName(name string) error {
 
 // DescribeMembersGuarantee says why a tenant cannot join a team, and begins to say what to do.
 func DescribeMembersGuarantee(t Tenant, team string) string {
-	return fmt.Sprintf("tenant %s has a guaranteed quota of its own, which a member of a team cannot have: "+
-		"add its %.4g GPUs to the guaranteed quota of team %s", t.Name, t.GuaranteeGPUs, team)
+	return fmt.Sprintf("tenant %s has a guaranteed quota of its own (%.4g), which a member of a team cannot have: "+
+		"add that to the guaranteed quota of team %s", t.Name, t.GuaranteeGPUs, team)
 }

@@ -92,6 +92,10 @@ var matrix = map[string]struct {
 	"list-tenants":     {at("/v1/tenants"), "", 200, 200, 200, 200, 200, 200},
 	"get-tenant":       {at("/v1/tenants/alice"), "", 403, 200, 200, 200, 200, 200},
 	"put-tenant":       {at("/v1/tenants/alice"), `{"limit_gpus":100}`, 403, 403, 403, 403, 403, 200},
+	"list-teams":       {at("/v1/teams"), "", 200, 200, 200, 200, 200, 200},
+	"get-team":         {at("/v1/teams/absent"), "", 404, 404, 404, 404, 404, 404},
+	"put-team":         {at("/v1/teams/vision"), `{"limit_gpus":100}`, 403, 403, 403, 403, 403, 200},
+	"delete-team":      {at("/v1/teams/absent"), "", 403, 403, 403, 403, 403, 404},
 	"delete-tenant":    {spare(""), "", 403, 403, 403, 403, 403, 204},
 	"events":           {func(m made) string { return fmt.Sprintf("/v1/events?task=%d", m.task.ID) }, "", 404, 200, 200, 200, 200, 200},
 

@@ -170,6 +170,9 @@ func (s *tenantAPI) defaults() apitype.Tenant {
 // only callers who see all get it.
 func (s *tenantAPI) addProblems(ctx context.Context, tenants []apitype.Tenant) {
 	for i, t := range tenants {
+		if !scopeOf(ctx).All {
+			tenants[i].TeamProblem = ""
+		}
 		if t.Name == work.ModelsTenant && t.FloorProblem == "" {
 			tenants[i].FloorProblem = s.Models.WarnOfSmallFloor()
 		}

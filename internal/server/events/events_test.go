@@ -109,6 +109,8 @@ var descriptions = []struct {
 	{engine.ModeSet{Pool: "p", Tenant: "a", By: "ann"}, "pool p for tenant a is back in its previous mode, set by ann"},
 	{engine.DefaultsSet{}, "the default quotas for new tenants are configured"},
 	{engine.TenantSet{Tenant: work.Tenant{Name: "ann"}}, "tenant ann is configured"},
+	{engine.TeamSet{Team: work.Tenant{Name: "team/vision"}}, "team vision is configured"},
+	{engine.TeamRemoved{Name: "team/vision"}, "team vision is removed"},
 	{engine.TenantRemoved{Name: "ann"}, "tenant ann is removed"},
 	{engine.TokenSet{Token: work.Token{ID: "abc", Name: "ci", Role: work.RoleTenant, Tenant: "ann"}}, "token abc (ci) is issued, role tenant of tenant ann"},
 	{engine.TokenRemoved{ID: "abc"}, "token abc is revoked"},

@@ -158,6 +158,9 @@ func TestKubernetesChartValues(t *testing.T) {
 		"tenants: [{name: a, limit_gpu: 2}]", "tenants: {name: a}", "tenants: [{name: a, limit_gpus: two}]", "tenants: [{name: a, limit_gpus: -1}]",
 		"tenants: [{name: a, limit_gpus: 1, guarantee_gpus: 2}]", "tenants: [{name: a}, {name: a}]", "tenants: [{limit_gpus: 1}]",
 		"models: [{name: a, command: vllm serve x --port $PORT}]",
+		`teams: [{name: v, members: ["@g", a, a], limit_gpus: 2, guarantee_gpus: 2}, {name: w, members: ["@g"]}]`,
+		"teams: [{name: v, limit_gpus: 1, guarantee_gpus: 2}]", "teams: [{name: v}, {name: v}]", "teams: [{name: v, member: [a]}]",
+		"teams: [{name: v, members: [a]}, {name: w, members: [a]}]", "{tenants: [{name: a, guarantee_gpus: 1}], teams: [{name: v, members: [a]}]}",
 		"queue: {ttl: 5}", "queu: {ttl: 5m}", "models: [{name: a, engine: vlm, command: [x]}]",
 	} {
 		_, want := config.Parse("settings", []byte(settings))
@@ -169,9 +172,9 @@ func TestKubernetesChartValues(t *testing.T) {
 		t.Errorf("unknown value: Helm printed %.500s", out)
 	}
 	before, _ := render("")
-	after, _ := render("settings: {models: [{name: a, command: [x]}]}")
+	after, _ := render("settings: {models: [{name: a, command: [x]}], teams: [{name: v}]}")
 	if hash := regexp.MustCompile("gpupool.dev/settings: .*").FindString(before); hash == "" || !strings.Contains(after, hash) {
-		t.Error("adding a model restarts the server")
+		t.Error("adding a model or a team restarts the server")
 	}
 }
 

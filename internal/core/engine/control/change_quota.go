@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/gpupool/gpupool/internal/core/engine/quota"
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
@@ -39,7 +40,7 @@ func (am *Admin) checkChange(ev ChangeQuota) error {
 	case name == work.TenantDefaultsName:
 		return work.Invalidf("expected a tenant or a team, got %q: the defaults can have no team and no end", name)
 	case ev.Until != 0 && ev.Until <= am.Now:
-		return work.Invalidf("expected an end in the future, got %s: to end a temporary quota now, give --default", ev.Until.Text())
+		return work.Invalidf("expected an end in the future, got %s", ev.Until.Std().UTC().Format(time.RFC3339))
 	case ev.Until != 0 && len(ev.Fields) == 0:
 		return work.Invalidf("expected a quota that ends at %s, got none that differs from the present ones", ev.Until.Text())
 	case ev.Until != 0 && work.IsTeam(name) && am.Quota.Entry(name) == nil:
@@ -71,21 +72,21 @@ func (am *Admin) changed(ev ChangeQuota) (work.Tenant, error) {
 		t.Source = ""
 	}
 	t = t.With(ev.Values, ev.Fields...)
-	if setsTeam {
-		t.ChosenTeam = t.Team
-	}
-	if err := am.Quota.ValidateChange(t, ev.Fields); err != nil || work.IsTeam(t.Name) {
+	switch err := am.Quota.ValidateChange(t, ev.Fields); {
+	case err != nil || work.IsTeam(t.Name):
 		return t, err
+	case setsTeam:
+		return am.withChosenTeam(t)
+	case slices.Contains(ev.Fields, work.FieldGuarantee) && t.Team != "": // It may be outside its team only for a time.
+		return t, quota.CheckNoGuarantee(t, t.Team)
 	}
-	if !setsTeam {
-		if slices.Contains(ev.Fields, work.FieldGuarantee) { // It may be outside its team only for a time.
-			if err := am.Quota.CheckStaysMember(t); err != nil {
-				return t, err
-			}
-		}
-		t.Team = am.teamFor(t)
-		return t, nil
-	}
+	t.Team = am.teamFor(t)
+	return t, nil
+}
+
+// withChosenTeam records that an admin has chosen t.Team, unless the configuration file would overrule that.
+func (am *Admin) withChosenTeam(t work.Tenant) (work.Tenant, error) {
+	t.ChosenTeam = t.Team
 	matching, isListed := am.matchingTeam(t)
 	if isListed && matching != t.Team || am.teamFor(t) != t.Team {
 		return t, withHintAtUntil(work.Conflictf("the server's configuration file puts tenant %s into team %s: %s", t.Name, matching, am.howToEdit("teams")))

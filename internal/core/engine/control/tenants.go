@@ -157,13 +157,17 @@ func (am *Admin) SetDefaults(ev SetDefaults) error {
 
 // SetTenant creates or updates a tenant, unless the configuration file defines it.
 func (am *Admin) SetTenant(t work.Tenant) error {
+	var asMember error
 	switch old := am.Quota.Tenant(t.Name); {
 	case old == nil:
+		asMember = quota.CheckNoGuarantee(t, am.teamFor(work.Tenant{Name: t.Name}))
 		t = am.Quota.WithDefaults(t)
 	case old.Source.IsInFile() && t.Source != old.Source:
 		return withHintAtUntil(am.errConfigured(t.Name))
+	default:
+		asMember = quota.CheckNoGuarantee(t, old.Team)
 	}
-	if err := cmp.Or(am.validateTenant(t), am.Quota.CheckStaysMember(t)); err != nil {
+	if err := cmp.Or(am.validateTenant(t), asMember); err != nil {
 		return err
 	}
 	am.storeTenant(t)

@@ -115,7 +115,10 @@ func (ex *Explainer) describeDemotion(t *state.Task, rank queue.Rank) string {
 func (ex *Explainer) whyAhead(other, t *state.Task, otherRank, rank queue.Rank) string {
 	otherHeadStart, headStart := other.SortKey-otherRank.SortKey, t.SortKey-rank.SortKey
 	decidedByClass, isOtherParty := otherRank.Class < rank.Class, !ex.quota.SameParty(other.Tenant(), t.Tenant())
-	usedLess := "your " + ex.quota.PartyWord(t.Tenant()) + " has recently used more of its fair share, counting its tasks that are ahead"
+	usedLess := "your tenant has recently used more of its fair share, counting its tasks that are ahead"
+	if ex.quota.TeamOf(t.Tenant()) != "" {
+		usedLess = "your team has recently used more of its fair share, counting its tasks that are ahead"
+	}
 	switch {
 	case other.Reservation() != nil && rank.Before(otherRank):
 		return "that task became first before this one could, and the next GPUs are reserved for it"
@@ -134,7 +137,7 @@ func (ex *Explainer) whyAhead(other, t *state.Task, otherRank, rank queue.Rank) 
 	case otherRank.InTeam < rank.InTeam && other.Tenant() != t.Tenant() && rank.InTeam > 0:
 		return "you have recently used more than your part of your team's share, counting your tasks that are ahead"
 	case otherRank.InTeam < rank.InTeam && other.Tenant() != t.Tenant():
-		return "that tenant has recently used almost nothing of its team's share"
+		return "your tenant has recently used more of its share"
 	case decidedByClass && other.Tenant() != t.Tenant():
 		return usedLess
 	case other.MoreUrgentThan(t):

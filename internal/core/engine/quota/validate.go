@@ -74,10 +74,10 @@ func (q *Ledger) ValidateChange(t work.Tenant, fields []work.QuotaField) error {
 	return cmp.Or(validate(t), validate(now))
 }
 
-// CheckStaysMember refuses a guarantee for a tenant that is in a team.
-func (q *Ledger) CheckStaysMember(t work.Tenant) error {
-	if old := q.Tenant(t.Name); old != nil && old.Team != "" && t.GuaranteeGPUs > 0 {
-		return errMembersGuarantee(t.Name, old.Team)
+// CheckNoGuarantee refuses a guarantee for a tenant that is in a team. An empty team stands for none.
+func CheckNoGuarantee(t work.Tenant, team string) error {
+	if team != "" && t.GuaranteeGPUs > 0 {
+		return errMembersGuarantee(t.Name, team)
 	}
 	return nil
 }

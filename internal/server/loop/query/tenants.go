@@ -21,9 +21,7 @@ func (r Reader) Tenants(scope Scope, after string) (out []apitype.Tenant) {
 		index[t.Name] = len(out)
 		x := st.quotaOf(t)
 		x.Tokens = tokens[t.Name]
-		if scope.All {
-			x.TeamProblem = st.WhyOutsideTeam(t.Name)
-		}
+		x.TeamProblem = st.WhyOutsideTeam(t.Name)
 		if t.Name == work.ModelsTenant {
 			for _, p := range st.Pools() {
 				_, gpus := st.Floor(p.Name)
