@@ -222,3 +222,20 @@ func TestTeamMatesSweepsDoNotStarveAWideJob(t *testing.T) {
 		}
 	}
 }
+
+// The sweeper pays for the rule on wide jobs. A stream of them must not starve it in turn.
+func TestWideJobsDoNotStarveAMatesSweep(t *testing.T) {
+	l := newTeamLab(t, 8, work.Tenant{Name: "team/v", LimitGPUs: 4, Members: []string{"ann", "bob"}}, work.Tenant{Name: "out"})
+	l.ledger = nil
+	for range 72 * 12 {
+		for l.e.Usage("ann").Waiting < 3 {
+			l.job("ann", 4, time.Hour)
+		}
+		l.sweep(5*time.Minute, 8, "bob", "out")
+	}
+	sum, least, _ := l.hoursOf("ann", "bob")
+	t.Logf("GPU hours of 288: wide jobs %.0f, the sweep %.0f; another party %.0f", l.hours["ann"], l.hours["bob"], l.hours["out"])
+	if least < 0.35*sum || sum < 0.45*288 { // Each wide job waits for the limit to drain, and then for GPUs.
+		t.Error("one of them starves, or too much of the limit is unused")
+	}
+}

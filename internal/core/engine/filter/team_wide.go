@@ -185,7 +185,9 @@ func (pl *Placer) waitsFor(team string, limit quota.GPULimit, wide *contender) b
 	t := wide.task
 	isStopped := pl.Quota.WhyOverLimit(t.Tenant(), pl.DemandOf(t)).Code != "" || pl.whyArrayIsFull(t).Code != "" ||
 		pl.overcharge(t.Tenant(), t).Reason.Code != "" || pl.Quota.Tenant(t.Tenant()).FillsDisk || pl.AwaitsMaintenance(t)
-	if isStopped || !pl.Cluster.Feasible(t.Pool.Name, t.Request(), true /* onlyUsable */) || !pl.needsKind(team, limit.Kind, wide) {
+	isTooLarge := pl.Quota.CheckSize(t.Tenant(), t.Pool.Name, pl.DemandOf(t), 0 /* sharedGPUs */, nil /* models */) != nil ||
+		t.MilliReservedForInference() > 0 && wide.milli > pl.TrainingCapacity(t.Pool)
+	if isStopped || isTooLarge || !pl.Cluster.Feasible(t.Pool.Name, t.Request(), true /* onlyUsable */) || !pl.needsKind(team, limit.Kind, wide) {
 		return false
 	}
 	ofTeam, inPool := pl.endlessMilli(team, limit.Kind, t.Pool)
