@@ -13,6 +13,7 @@ import (
 //nolint:revive // Each has its comment where it is declared.
 type (
 	Expiry         = control.Expiry
+	Move           = control.Move
 	TenantFile     = control.TenantFile
 	Explanation    = explain.Explanation
 	NextGPU        = explain.NextGPU
@@ -97,6 +98,8 @@ type (
 	Suspended               = state.Suspended
 	Suspending              = state.Suspending
 	TasksPurged             = state.TasksPurged
+	TeamRemoved             = state.TeamRemoved
+	TeamSet                 = state.TeamSet
 	TenantRemoved           = state.TenantRemoved
 	TenantSet               = state.TenantSet
 	TerminalAttached        = state.TerminalAttached

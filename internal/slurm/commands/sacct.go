@@ -1,7 +1,6 @@
 package commands
 
 import (
-	"bufio"
 	"cmp"
 	"context"
 	"fmt"
@@ -11,10 +10,10 @@ import (
 	"strconv"
 	"strings"
 	"time"
-	"unicode/utf8"
 
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/slurm/console"
 	"github.com/gpupool/gpupool/internal/slurm/job"
 )
@@ -31,9 +30,6 @@ type accountingField struct {
 	jobOnly bool // empty in the line of a step
 	value   func(record) string
 }
-
-// absWidth returns the column's width without the sign that selects its alignment.
-func (f accountingField) absWidth() int { return max(f.width, -f.width) }
 
 // accountingFields lists sacct's columns, each as {name, width, jobOnly, value}. units is the value of --units.
 func accountingFields(units string) []accountingField {
@@ -148,7 +144,7 @@ func (j record) accountingState() jobState {
 
 func (j record) accountingStateText() string {
 	state := j.accountingState()
-	if j.batchStep && state.code == "TO" {
+	if j.batchStep && (state.code == "TO" || j.requeued) {
 		return "CANCELLED"
 	}
 	if j.Reason.By != "" && !j.batchStep && state.code == "CA" {
@@ -159,10 +155,10 @@ func (j record) accountingStateText() string {
 	return state.name
 }
 
-// accountingExitCode returns sacct's ExitCode. For a cancelled or timed-out job, the signal appears only on the line of
-// its batch step, and the job's own line shows 0:0.
+// accountingExitCode returns sacct's ExitCode. For a cancelled, timed-out or requeued job, the signal appears only on the
+// line of its batch step, and the job's own line shows 0:0.
 func (j record) accountingExitCode() string {
-	if code := j.state().code; !j.batchStep && (code == "CA" || code == "TO") {
+	if code := j.state().code; !j.batchStep && (code == "CA" || code == "TO" || j.requeued && j.Reason.Code != string(work.Retried)) {
 		return "0:0"
 	}
 	return j.exitCode()
@@ -189,7 +185,7 @@ func accountingColumns(opts job.Options) ([]accountingField, error) {
 	fields := accountingFields(units)
 	var columns []accountingField
 	for _, item := range items {
-		name, width, sized := strings.Cut(strings.ToLower(strings.TrimSpace(item)), "%")
+		name, width, ok := parseHeading(item)
 		if name == "all" {
 			columns = append(columns, fields...)
 			continue
@@ -197,13 +193,11 @@ func accountingColumns(opts job.Options) ([]accountingField, error) {
 		i := slices.IndexFunc(fields, func(f accountingField) bool {
 			return name != "" && strings.HasPrefix(strings.ToLower(f.name), name)
 		})
-		n, err := strconv.Atoi(width)
-		badWidth := sized && (err != nil || n > maxWidth || n < -maxWidth)
-		if i < 0 || badWidth {
+		if i < 0 || !ok {
 			return nil, console.Failf("Invalid field requested: %q; sacct --helpformat lists the fields", item)
 		}
 		column := fields[i]
-		column.width = cmp.Or(n, column.width)
+		column.width = cmp.Or(width, column.width)
 		columns = append(columns, column)
 	}
 	return columns, nil
@@ -216,7 +210,6 @@ func (inv *invocation) sacct(ctx context.Context, opts job.Options, _ []string) 
 		}
 		return nil
 	}
-	inv.WarnIgnored(opts, "only a job's last attempt is recorded", "duplicates")
 	columns, err1 := accountingColumns(opts)
 	filter, err2 := newJobFilter(opts)
 	refs, err3 := jobsOption(opts)
@@ -227,7 +220,7 @@ func (inv *invocation) sacct(ctx context.Context, opts job.Options, _ []string) 
 	if filter.users == nil && refs == nil && !opts.Has("allusers") && os.Getuid() != 0 {
 		filter.users = []string{job.CurrentUser()}
 	}
-	q := client.TaskQuery{Since: from, Everyone: opts.Has("allusers") || opts.Has("user")}
+	q := client.TaskQuery{Since: from, Everyone: opts.Has("allusers") || opts.Has("user"), Whole: opts.Has("duplicates")}
 	if len(filter.names) == 1 {
 		q.Name = filter.names[0]
 	}
@@ -235,6 +228,9 @@ func (inv *invocation) sacct(ctx context.Context, opts job.Options, _ []string) 
 	api, jobs, err := inv.findJobs(client.OnIncomplete(ctx, func(note string) { lacks = note }), q, refs)
 	if lacks != "" {
 		defer inv.Warnf("%s", printable(lacks))
+	}
+	if opts.Has("duplicates") {
+		jobs = withEarlierAttempts(jobs, from)
 	}
 	if err == nil && slices.ContainsFunc(columns, func(f accountingField) bool { return f.name == "NodeList" }) {
 		err = inferHosts(ctx, api, jobs)
@@ -256,7 +252,7 @@ func (inv *invocation) sacct(ctx context.Context, opts job.Options, _ []string) 
 		wanted := refs == nil ||
 			slices.ContainsFunc(refs, func(r jobRef) bool { return r.matches(j) && (r.step == "" || r.step == "batch") })
 		if wanted && !opts.Has("allocations") && j.isBatch() && j.startTime() != nil {
-			lines = append(lines, record{Task: j.Task, batchStep: true})
+			lines = append(lines, record{Task: j.Task, batchStep: true, requeued: j.requeued})
 		}
 	}
 	return inv.printAccounting(opts, columns, lines)
@@ -281,43 +277,16 @@ func accountingWindow(opts job.Options, now time.Time) (from, to time.Time, err 
 	return from, to, nil
 }
 
-// printAccounting prints fixed-width columns, in which + marks a truncated value. With --parsable each value is
-// followed by the delimiter instead, and --parsable2 omits the last delimiter of a line.
+// printAccounting prints a line for each job and step.
 func (inv *invocation) printAccounting(opts job.Options, columns []accountingField, lines []record) error {
-	style := opts.Last("parsable", "parsable2").Name
-	delimiter := cmp.Or(opts.Get("delimiter"), "|")
-	w := bufio.NewWriter(inv.Out)
-	line := func(value func(accountingField) string) {
-		for i, column := range columns {
-			text := value(column)
-			width := column.absWidth()
-			switch {
-			case style == "": // fixed-width columns
-				if utf8.RuneCountInString(text) > width {
-					text = string([]rune(text)[:width-1]) + "+"
-				}
-				fmt.Fprint(w, pad(text, width, column.width > 0), " ")
-			case style == "parsable2" && i == len(columns)-1:
-				fmt.Fprint(w, printable(text))
-			default:
-				fmt.Fprint(w, printable(text), delimiter)
-			}
+	headings := make([]heading, len(columns))
+	for i, f := range columns {
+		headings[i] = heading{f.name, f.width}
+	}
+	return inv.printTable(opts, headings, len(lines), func(row, column int) string {
+		if lines[row].batchStep && columns[column].jobOnly {
+			return ""
 		}
-		fmt.Fprintln(w)
-	}
-	if !opts.Has("noheader") && style != "" {
-		line(func(f accountingField) string { return f.name })
-	} else if !opts.Has("noheader") {
-		line(func(f accountingField) string { return f.name[:min(len(f.name), f.absWidth())] })
-		line(func(f accountingField) string { return strings.Repeat("-", f.absWidth()) })
-	}
-	for _, j := range lines {
-		line(func(f accountingField) string {
-			if j.batchStep && f.jobOnly {
-				return ""
-			}
-			return f.value(j)
-		})
-	}
-	return w.Flush()
+		return columns[column].value(lines[row])
+	})
 }

@@ -29,6 +29,8 @@ type Scheduler struct {
 	reserver   *Reserver
 	foreignMiB func(gpu int) int64
 
+	NextKeptLimitReview work.Time // of the timer that is set; not stored
+
 	schedule func(*state.Pool) // schedulePool, unless a benchmark baseline replaces it
 }
 
@@ -71,6 +73,7 @@ const (
 // Run schedules every pool that has new tasks or needs a full pass. A backlogged pool, whose queue is longer than its
 // BacklogThreshold, then gets another pass if it may borrow GPUs from another pool.
 func (sc *Scheduler) Run() {
+	timesKept := sc.placer.TimesKept
 	for _, p := range sc.pools.All {
 		if p.ConfigPosition == work.PoolRemoved && (p.NeedsPass || len(p.Arrivals) > 0) {
 			sc.migrateQueue(p)
@@ -89,6 +92,9 @@ func (sc *Scheduler) Run() {
 			sc.pass(p)
 			sc.pools.MarkScheduled(p)
 		}
+	}
+	if sc.placer.TimesKept != timesKept {
+		sc.planKeptLimitReview()
 	}
 }
 
@@ -132,7 +138,7 @@ func (sc *Scheduler) tryArrivals(p *state.Pool) {
 	case sc.mayClaimGPUs(p, t):
 		sc.pools.RequestPass(p)
 	case sc.Preemption.PreemptFor(t): // Preemption that depends on no quota needs no pass.
-	case sc.mayBackfillOrReserve(p, t):
+	case sc.mayBackfillOrReserve(p, t) || t.MayLowerLimit():
 		sc.pools.RequestPass(p)
 	}
 }
@@ -157,7 +163,7 @@ func (sc *Scheduler) mayBackfillOrReserve(p *state.Pool, t *state.Task) bool {
 		closesIt := r.IsOpen(sc.Now) && !sc.RunsToCompletion(t)
 		return closesIt || sc.backfill.HasRoom(r) && sc.backfill.MayBackfill(t, sc.backfill.WindowOf(r))
 	}
-	return slices.ContainsFunc(reservations, mayBackfill) || sc.reserver.Reserves(t) && !sc.reserver.AllClaimed(t, reservations)
+	return slices.ContainsFunc(reservations, mayBackfill) || sc.reserver.Reserves(t) && !sc.placer.AllClaimed(t, reservations)
 }
 
 // pass visits a pool's queue in rank order. The pass restarts whenever a reservation ends or moves, so that the
@@ -191,6 +197,7 @@ func (sc *Scheduler) walk(p *state.Pool) (done bool) {
 	p.BackfillSubQueues = p.BackfillSubQueues[:0]
 	sc.reserver.beginPass(p)
 	restarts, unvisited := p.PassRestarts, p.BackfillReservations()
+	tried := map[work.TaskID]bool{}
 	for w := p.Queue.Walk(sc.pools.Rank(p)); ; {
 		subQueue, item, ok := w.Next()
 		if !ok {
@@ -204,6 +211,9 @@ func (sc *Scheduler) walk(p *state.Pool) (done bool) {
 			}
 			return goesFirst || r.Task == t.ID
 		})
+		if p.PassRestarts == restarts {
+			sc.attemptWideTasksAhead(t, tried)
+		}
 		if p.PassRestarts != restarts {
 			return false
 		}
@@ -249,7 +259,8 @@ func (sc *Scheduler) attempt(t *state.Task) outcome {
 		result == overQuota && sc.Preemption.PreemptForQuotaLimit(t):
 		result = preempting
 	case (result == noCapacity || result == unschedulable) && sc.placeBesideOthers(t),
-		result == noCapacity && sc.placeBesideOwner(t):
+		result == noCapacity && sc.placeBesideOwner(t),
+		result == noCapacity && sc.placeWithLowerLimit(t, nil, filter.Window{}):
 		result = placed
 	case result == noCapacity:
 		sc.reserver.reserve(t)
@@ -341,7 +352,8 @@ func (sc *Scheduler) backfillOn(r *state.Reservation) {
 		// Placing a task removes it from the sub-queue, so i advances only past those that stay.
 		for i := 0; i < min(subQueue.Len(), state.MaxBackfillDepth); {
 			t := sc.Tasks[subQueue.Items()[i].ID]
-			if !sc.backfill.MayBackfill(t, w) {
+			mayPass := sc.backfill.MayBackfill(t, w)
+			if !mayPass && !sc.mayBackfillWithLowerLimit(t, w) {
 				i++
 				continue
 			}
@@ -350,7 +362,13 @@ func (sc *Scheduler) backfillOn(r *state.Reservation) {
 			if own != nil && sc.AcceptsSeveralModels(t) { // It may need the CPUs and memory that are set aside for it.
 				sc.SuspendReservation(own)
 			}
-			result := sc.tryPlace(t, r, terms)
+			result := backingOff
+			if mayPass {
+				result = sc.tryPlace(t, r, terms)
+			}
+			if result != placed && sc.placeWithLowerLimit(t, r, w) {
+				result = placed
+			}
 			if own != nil && result != placed && !own.InForce {
 				sc.EnforceReservation(own)
 			}
@@ -386,7 +404,7 @@ func (sc *Scheduler) tryPlace(t *state.Task, backfilling *state.Reservation, ter
 	case parts != nil && sc.pools.AboveFloor(t) && sc.placer.GathersGPUs(t.Pool):
 		return backingOff
 	case parts != nil:
-		f := state.Placed{Parts: parts, Loan: sc.placer.LoanFor(t, parts), KeepsLentGPUs: sc.placer.KeepsLentGPUs(t, parts)}
+		f := state.Placed{Parts: parts, Loan: sc.placer.LoanFor(t, parts), KeepsLentGPUs: sc.placer.KeepsLentGPUs(t, parts), LoweredLimit: t.TrialLimit}
 		if backfilling != nil && backfilling.ConflictsWith(parts) {
 			f.Backfill = terms
 		}
@@ -414,7 +432,7 @@ func (sc *Scheduler) start(t *state.Task, f state.Placed) {
 		return !r.Preempts() && sc.placer.WhyBlocked(sc.Tasks[r.Task]).Code != ""
 	}
 	mayUnblockWake := len(t.PassedByWakeOf) > 0
-	if mayUnblockWake || !slices.Equal(floor, sc.placer.FloorGPUs(p)) || slices.ContainsFunc(p.Reservations, isBlocked) {
+	if mayUnblockWake || sc.mayUnblockTeam(t) || !slices.Equal(floor, sc.placer.FloorGPUs(p)) || slices.ContainsFunc(p.Reservations, isBlocked) {
 		sc.pools.RequestPass(p)
 		sc.pools.RestartPass(p)
 	}

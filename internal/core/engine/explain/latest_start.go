@@ -65,7 +65,8 @@ func (es *Estimator) latestStarts(p *state.Pool, simulated []queuedTask) map[wor
 			}
 		}
 		hasBound := at != 0 && !x.blocked && !slices.ContainsFunc(x.models, func(m int) bool { return unbounded[m] })
-		if hasBound && (!hasEarlier[tenant] || !es.mayReachLimit(t, at, holdings[tenant])) { // That test is the slow one.
+		isQuotaKnown := es.placer.Quota.LimitedTeamOf(tenant) == "" && !es.placer.Quota.MayChangeBy(tenant, at) // Team mates can fill a limit.
+		if hasBound && isQuotaKnown && (!hasEarlier[tenant] || !es.mayReachLimit(t, at, holdings[tenant])) {    // That test is the slow one.
 			out[t.ID] = filter.TruncateToMinute(at.Add(time.Minute))
 			if x.runTime > 0 {
 				end = at + x.runTime

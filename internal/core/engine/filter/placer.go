@@ -36,6 +36,11 @@ type Placer struct {
 	Pools      *state.PoolStore
 	Leases     *state.LeaseStore
 	Guarantees *Guarantees
+
+	wide wideTasks
+
+	// TimesKept counts the checks that found a team's quota kept for a wide task.
+	TimesKept uint64
 }
 
 // NewPlacer takes the stores and components that it uses.
@@ -48,7 +53,7 @@ func NewPlacer(s *state.Stores, g *Guarantees) *Placer {
 func (pl *Placer) Query(t *state.Task) placement.Query {
 	q := placement.Query{Pool: t.Pool.Name, Tenant: t.Tenant(), Party: t.Party(), Request: t.Request()}
 	if pl.Quota.HasLimits(q.Tenant) {
-		q.BlockedModels = pl.Quota.ExhaustedModels(q.Tenant, pl.MinMilli(t))
+		q.BlockedModels = pl.exhaustedModels(t)
 	}
 	if t.Pool.MustLeaveCPUAndMemForGPUs(t.Spec) {
 		q.HostReserve = pl.cpuAndMemKeptForGPUs
@@ -129,6 +134,9 @@ func (pl *Placer) chooseAmongVisible(t *state.Task, q placement.Query) ([]work.P
 	spread := slices.DeleteFunc(state.GPUsOf(state.GPUsOnly(parts)), alreadyNonPreemptible)
 	// Allow those non-preemptible GPUs plus the first n others of the rejected placement, for n = 0, 1, 2 and so on.
 	for n := range min(len(spread), maxRepacks) {
+		if n == 0 && reason.Code != work.WaitGuarantee { // That would allow no GPU.
+			continue
+		}
 		if packed := pl.findAmong(t, q, func(g int) bool { return alreadyNonPreemptible(g) || slices.Contains(spread[:n], g) }); packed != nil {
 			return packed, work.Reason{}
 		}
@@ -217,9 +225,9 @@ func (pl *Placer) findElsewhere(t *state.Task, q placement.Query, named []string
 // Find searches for capacity that t may use. Listing and hiding the other GPUs costs far more than a search, so it first
 // asks whether t fits anywhere. On a full pool it does not.
 func (pl *Placer) Find(t *state.Task, q placement.Query) []work.Part {
-	hasClaims := len(pl.Bookings.All()) > 0 || len(pl.Leases.ParkedTasksByGPU) > 0 || t.Pool.Floor != nil
+	mayHideGPUs := len(pl.Bookings.All()) > 0 || len(pl.Leases.ParkedTasksByGPU) > 0 || t.Pool.Floor != nil || pl.Quota.HasLimits(q.Tenant)
 	isGreedy := q.Request.IsFractional() && q.Request.MemberCount() > 1 // That search may succeed on fewer GPUs, and fail on all.
-	if hasClaims && !isGreedy && pl.Cluster.Find(q) == nil && pl.findBooked(t, q) == nil {
+	if mayHideGPUs && !isGreedy && pl.Cluster.Find(q) == nil && pl.findBooked(t, q) == nil {
 		return nil
 	}
 	return pl.FindAllowed(t, q)

@@ -11,7 +11,7 @@ import (
 //
 //   - One that a duration is measured from or to, such as a task's start or a lease's expiry, is shifted by the step. So
 //     the duration counts only time that has passed.
-//   - An appointment stays: a booking, a start time, a deadline, the expiry of a token.
+//   - An appointment stays: a booking, a start time, a deadline, the expiry of a token or of a temporary quota.
 //   - A record of the past stays, such as the times of an ended task.
 //
 // TestEveryTimeIsShiftedOrStays finds a field that is none of these.
@@ -108,11 +108,12 @@ func (ts *TaskStore) keepAppointments() {
 }
 
 // shift replaces what a snapshot or a fact may share.
-func (*TaskStore) shift(t *Task, by time.Duration) {
+func (ts *TaskStore) shift(t *Task, by time.Duration) {
 	work.Shift(by, &t.Submitted, &t.EligibleSince, &t.StartedAt, &t.CheckpointedAt, &t.DetachedAt,
 		&t.AnnouncedDeadlines.RunDeadline, &t.AnnouncedDeadlines.IdleDeadline, &t.Backfill.Until,
 		&t.QueuedAt, &t.FirstSince, &t.LegacyDue, &t.Utilisation.Since, &t.SortKey, &t.Item.SortKey,
 		&t.NextPreemptAt, &t.FailedSearch.Until, &t.TTL.QueuedAt, &t.TTL.Due, &t.ExpectedEnd, &t.PredictedAt)
+	ts.shiftAttempts(t, by)
 	if t.PlannedRestart != nil {
 		t.PlannedRestart = new(*t.PlannedRestart)
 		work.Shift(by, &t.PlannedRestart.At)

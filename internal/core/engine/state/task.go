@@ -63,6 +63,8 @@ type Task struct {
 
 	RestartReason work.Reason `json:"restart_reason,omitzero"` // why it was last requeued after it had run
 
+	EarlierAttempts []Attempt `json:"attempts,omitempty"` // oldest first; see recordAttempt
+
 	RetryCount int          `json:"retried,omitempty"` // retries after its own failures
 	Faults     int          `json:"faults,omitempty"`  // GPU faults reported on its slices
 	Fault      *FaultRecord `json:"fault,omitempty"`   // the last of them
@@ -105,6 +107,8 @@ type leaseState struct {
 
 	Kind string `json:"kind,omitempty"` // the GPU model of its last lease that had GPUs; empty if that ended before data format 14
 
+	LoweredLimit time.Duration `json:"lowered_limit,omitempty"` // the time limit of this attempt, if it is not the task's; see lowered_limit.go
+
 	WakeRequested        bool         `json:"awake,omitempty"` // it is parked and has been woken
 	OriginalSlices       []work.Slice `json:"home,omitempty"`  // its old slices, while it wakes on other GPUs
 	PinnedToOriginalGPUs bool         `json:"homed,omitempty"` // it can resume only on its old GPUs
@@ -131,6 +135,7 @@ type taskCaches struct {
 	TTL                      TTLUse          `json:"-"`
 	Window                   *elastic.Window `json:"-"` // see usageWindow in package idle
 	UnjournaledUsage         *work.Usage     `json:"-"` // GPU samples that no exit has journaled yet
+	TrialLimit               time.Duration   `json:"-"` // see TryLimit
 	ExpectedEnd, PredictedAt work.Time       `json:"-"` // see Predictor.ExpectedEnd
 }
 

@@ -96,17 +96,23 @@ func (r Reader) PendingReasons(ids []work.TaskID) map[work.TaskID]string {
 	return out
 }
 
-// Headroom returns a namespace's tenant, and the thousandths of a GPU left under its quota limit.
+// Headroom returns a namespace's tenant, and the thousandths of a GPU left under its own quota limit.
 // Without a limit, milli is math.MaxInt.
 func (r Reader) Headroom(namespace string) (tenant string, milli int) {
 	st := r.lock()
 	defer st.Unlock()
 	tenant = st.TenantOf(namespace)
-	milli = math.MaxInt
-	if t, _ := st.Tenant(tenant); t.LimitGPUs > 0 {
-		milli = int(t.LimitGPUs*1000) - st.Usage(tenant).Milli
+	return tenant, st.MilliLeftUnderLimit(tenant)
+}
+
+// TeamHeadroom is Headroom for the team of a namespace's tenant, such as team/vision, or "".
+func (r Reader) TeamHeadroom(namespace string) (team string, milli int) {
+	st := r.lock()
+	defer st.Unlock()
+	if name := st.TeamOf(st.TenantOf(namespace)); name != "" {
+		team = work.TeamPrefix + name
 	}
-	return tenant, milli
+	return team, st.MilliLeftUnderLimit(team)
 }
 
 // WithinGuarantee reports whether a tenant's guaranteed quota has room for some more thousandths of GPUs.

@@ -50,6 +50,7 @@ func (st *State) taskToAPI(t *engine.Task) apitype.Task {
 		LastFault:  st.faultToAPI(t.Fault, Scope{All: true}),
 	}
 	out.Kind = t.Kind
+	out.Team = st.TeamOf(t.Tenant())
 	if named := t.Spec.Request.Models; len(named) > 0 { // A family such as A100 also stands for models that are not here.
 		out.Kinds = slices.DeleteFunc(st.Cluster().Kinds(t.Spec.Pool), func(key string) bool { return !slices.Contains(named, key) })
 	}
@@ -180,6 +181,9 @@ func (st *State) addSchedule(out *apitype.Task, t *engine.Task) {
 	out.After = IDs(s.After)
 	out.AfterAny = IDs(s.AfterAny)
 	out.MaxRuntime = formatDuration(t.RunTimeLimit())
+	out.MinRuntime = formatDuration(s.MinRuntime)
+	out.AwaitsMaintenance = t.Eligible() && st.AwaitsMaintenance(t)
+	out.EarlierAttempts = attemptsToAPI(t)
 	if !t.HasEnded() {
 		out.MaxIdle = formatDuration(t.IdleLimit())
 	}
@@ -220,6 +224,21 @@ func (st *State) addSchedule(out *apitype.Task, t *engine.Task) {
 	if s.User != nil {
 		out.User = s.User.Name
 	}
+}
+
+func attemptsToAPI(t *engine.Task) (out []apitype.EarlierAttempt) {
+	for _, a := range t.EarlierAttempts {
+		out = append(out, apitype.EarlierAttempt{
+			Started:    a.Started.Std(),
+			Ended:      a.Ended.Std(),
+			Code:       string(a.Code),
+			Exit:       exitToAPI(a.Exit),
+			Pool:       a.Pool,
+			Kind:       a.Kind,
+			MaxRuntime: formatDuration(a.TimeLimit),
+		})
+	}
+	return out
 }
 
 // utilisationSince is never before the task's start, although its first sample covers a whole scan interval.
