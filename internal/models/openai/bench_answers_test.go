@@ -63,7 +63,7 @@ func relayAnswers(b *testing.B, routes []route, streams int) {
 	var readers sync.WaitGroup
 	for range streams {
 		for _, r := range routes {
-			body := fmt.Sprintf(`{"model":%q,"stream":true,"user":"like vLLM","max_tokens":%d}`, r.model, tokens)
+			body := fmt.Sprintf(`{"model":%q,"stream":true,"user":"like vLLM","max_tokens":%d,"messages":[{"role":"user","content":"Hello"}]}`, r.model, tokens)
 			resp, err := r.post(b.Context(), "/v1/chat/completions", "application/json", strings.NewReader(body))
 			check(b, err)
 			readers.Go(func() {

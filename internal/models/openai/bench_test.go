@@ -308,7 +308,8 @@ func startNginx(b *testing.B, direct route) route {
 
 func awaitRoute(b *testing.B, r route) route {
 	retry(b, func() error {
-		resp, err := r.post(b.Context(), "/v1/chat/completions", "application/json", strings.NewReader(marshal(map[string]string{"model": r.model})))
+		body := fmt.Sprintf(`{"model":%q,"messages":[{"role":"user","content":"Hello"}]}`, r.model)
+		resp, err := r.post(b.Context(), "/v1/chat/completions", "application/json", strings.NewReader(body))
 		if err == nil {
 			resp.Body.Close()
 		}
