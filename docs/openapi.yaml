@@ -175,6 +175,39 @@ components:
         - done_mib
         - total_mib
       type: object
+    EarlierAttempt:
+      additionalProperties: false
+      properties:
+        code:
+          description: Reason code of the requeue
+          examples:
+            - preempted
+          type: string
+        ended:
+          format: date-time
+          type: string
+        exit:
+          $ref: "#/components/schemas/Exit"
+        kind:
+          description: GPU model that it had
+          type: string
+        max_runtime:
+          type: string
+        partition:
+          description: As for the task
+          type: string
+        pool:
+          type: string
+        started:
+          description: Its start, or its last wake
+          format: date-time
+          type: string
+      required:
+        - started
+        - ended
+        - code
+        - pool
+      type: object
     EndedTask:
       additionalProperties: false
       properties:
@@ -3758,6 +3791,7 @@ components:
             - tenant
             - day
             - kind
+            - team
           type: string
         from:
           description: First day (UTC), inclusive
@@ -3897,6 +3931,9 @@ components:
         succeeded:
           format: int64
           type: integer
+        team:
+          description: The tenant's team at the time. A row with a team and no tenant is the total of its members
+          type: string
         tenant:
           type: string
         waited_s:
@@ -4584,6 +4621,12 @@ components:
         shared_home:
           description: Tasks run on hosts that share their users and home directories
           type: boolean
+        team:
+          description: That tenant's team, which is their default account
+          type: string
+        tenant:
+          description: The tenant that the caller's jobs are charged to; absent if the caller must name one
+          type: string
       required:
         - pools
       type: object
@@ -4678,6 +4721,9 @@ components:
           examples:
             - 0-99%10
           type: string
+        awaits_maintenance:
+          description: It cannot start until a booking of all GPUs has ended
+          type: boolean
         begin:
           description: Earliest start
           format: date-time
@@ -4712,6 +4758,13 @@ components:
           description: Attempts that ended because one of its GPUs was drained or failed
           format: int64
           type: integer
+        earlier_attempts:
+          description: Its runs that ended with a requeue, oldest first, up to the last 2,000; absent from short tasks
+          items:
+            $ref: "#/components/schemas/EarlierAttempt"
+          type:
+            - array
+            - "null"
         ended:
           format: date-time
           type: string
@@ -4832,6 +4885,9 @@ components:
           description: Minimum GPUs per member; absent if equal to the request
           format: double
           type: number
+        min_runtime:
+          description: The lowest time limit that it accepts in order to start sooner
+          type: string
         name:
           type: string
         network:
@@ -4871,8 +4927,15 @@ components:
           description: As submitted
           type: string
         partition:
-          description: The first of slurm.partitions that covers its kinds; absent if its partition is its pool
+          description: Its Slurm partition; while it is queued, all that it waits in, with commas. Absent if that is its pool
           type: string
+        partition_aliases:
+          description: The names by which its submission asked for that partition
+          items:
+            type: string
+          type:
+            - array
+            - "null"
         plan:
           $ref: "#/components/schemas/Plan"
           description: An announced restart or migration
@@ -4969,6 +5032,9 @@ components:
         submitted:
           format: date-time
           type: string
+        team:
+          description: Its tenant's present team; absent from a redacted task
+          type: string
         tenant:
           type: string
         terminal:
@@ -5024,6 +5090,14 @@ components:
           type:
             - string
             - "null"
+        kind:
+          description: Models of GPU that it accepts, as after the colon in a submission's gpus
+          examples:
+            - A100|4090
+          maxLength: 256
+          type:
+            - string
+            - "null"
         max_runtime:
           description: Time limit over all attempts; none for no limit; +2h adds to the present one
           examples:
@@ -5031,6 +5105,24 @@ components:
           maxLength: 32
           pattern: ^(\+?((([0-9]{1,3}d(([0-9]{1,5}(\.[0-9]{1,3})?(ms|s|m|h)){1,4})?|([0-9]{1,5}(\.[0-9]{1,3})?(ms|s|m|h)){1,4})|([0-9]{1,3}(\.[0-9]{1,3})? ?([smhdw]|secs?|seconds?|mins?|minutes?|hrs?|hours?|days?|weeks?) ?){1,2}|([0-9]{1,3}-)?[0-9]{1,4}:[0-5][0-9]:[0-5][0-9])|[0-9]{1,6}|[0-9]{1,3}-[0-9]{1,2}(:[0-5][0-9])?)|none|never|unlimited|UNLIMITED|infinite|INFINITE)?$
           patternDescription: +2h to add time; a duration such as 4h, 1h30m or 2d; Slurm's 90 (minutes), 4:00:00 or 1-12:00:00; or none
+          type:
+            - string
+            - "null"
+        min_runtime:
+          description: As in a submission; none to remove it
+          examples:
+            - 1h
+          maxLength: 32
+          pattern: ^(((([0-9]{1,3}d(([0-9]{1,5}(\.[0-9]{1,3})?(ms|s|m|h)){1,4})?|([0-9]{1,5}(\.[0-9]{1,3})?(ms|s|m|h)){1,4})|([0-9]{1,3}(\.[0-9]{1,3})? ?([smhdw]|secs?|seconds?|mins?|minutes?|hrs?|hours?|days?|weeks?) ?){1,2}|([0-9]{1,3}-)?[0-9]{1,4}:[0-5][0-9]:[0-5][0-9])|[0-9]{1,6}|[0-9]{1,3}-[0-9]{1,2}(:[0-5][0-9])?)|none|never|unlimited|UNLIMITED|infinite|INFINITE)?$
+          patternDescription: a duration such as 4h, 1h30m or 2d; Slurm's 90 (minutes), 4:00:00 or 1-12:00:00; or none
+          type:
+            - string
+            - "null"
+        partition:
+          description: A pool or a name in slurm.partitions, or several of one pool with commas. Without kind, it also decides the kind
+          examples:
+            - big
+          maxLength: 256
           type:
             - string
             - "null"
@@ -5386,6 +5478,16 @@ components:
           type:
             - string
             - "null"
+        min_runtime:
+          description: If the task could start only with a lower time limit, to end before a booking or a reservation, that attempt gets the longest one of at least this
+          examples:
+            - 1h
+          maxLength: 32
+          pattern: ^(((([0-9]{1,3}d(([0-9]{1,5}(\.[0-9]{1,3})?(ms|s|m|h)){1,4})?|([0-9]{1,5}(\.[0-9]{1,3})?(ms|s|m|h)){1,4})|([0-9]{1,3}(\.[0-9]{1,3})? ?([smhdw]|secs?|seconds?|mins?|minutes?|hrs?|hours?|days?|weeks?) ?){1,2}|([0-9]{1,3}-)?[0-9]{1,4}:[0-5][0-9]:[0-5][0-9])|[0-9]{1,6}|[0-9]{1,3}-[0-9]{1,2}(:[0-5][0-9])?)|none|never|unlimited|UNLIMITED|infinite|INFINITE)?$
+          patternDescription: a duration such as 4h, 1h30m or 2d; Slurm's 90 (minutes), 4:00:00 or 1-12:00:00; or none
+          type:
+            - string
+            - "null"
         name:
           description: Display name; need not be unique
           maxLength: 256
@@ -5659,10 +5761,23 @@ components:
         shared_account:
           description: process.default_user, if its tasks share that user with other tenants'; only for callers who see all tenants
           type: string
+        team:
+          description: The tenant's team, such as vision. The team's limits hold for it too, and the team has its guaranteed quota
+          type: string
+        team_problem:
+          description: Why it is not in the team that the configuration has for it, and the remedy; only for callers who see all tenants
+          type: string
+        then:
+          $ref: "#/components/schemas/TenantSpec"
+          description: Its settings from that time on. They have an until of their own if others end later
         tokens:
           description: Number of API tokens
           format: int64
           type: integer
+        until:
+          description: When the next of its temporary settings ends
+          format: date-time
+          type: string
         waiting:
           format: int64
           type: integer
@@ -5688,9 +5803,17 @@ components:
       additionalProperties: false
       properties:
         default:
-          description: Drop an existing tenant's own quotas and weight, so that it follows the defaults; no other field may be set
+          description: End all temporary settings, and drop the quotas and weight that were set through the API, so that a tenant follows the defaults; no other field may be set
           type:
             - boolean
+            - "null"
+        fields:
+          description: "The only settings to change, separated by commas: limit_gpus, guarantee_gpus, max_waiting, max_running, weight, gpu_models, cpus, memory_mib or team. Default: those that differ from the settings in force"
+          examples:
+            - limit_gpus,weight
+          maxLength: 256
+          type:
+            - string
             - "null"
         guarantee_gpus:
           description: "Guaranteed quota in GPUs: lent to others while unused, and reclaimed by preemption"
@@ -5724,6 +5847,18 @@ components:
           minimum: 0
           type:
             - integer
+            - "null"
+        team:
+          description: The team that a tenant joins, such as vision; empty for none. If absent, its team is kept
+          maxLength: 128
+          type:
+            - string
+            - "null"
+        until:
+          description: When the changed settings return to what they were. Such a change also applies to an entry of the configuration file, and its end stops no task
+          format: date-time
+          type:
+            - string
             - "null"
         weight:
           description: "Fair-share weight; default: 1"
@@ -7837,7 +7972,7 @@ paths:
         - tasks
   /v1/report:
     get:
-      description: Grouped by pool, tenant, day (UTC), or tenant and kind of GPU. A tenant sees only its own tasks. The last 25 months are retained.
+      description: Grouped by pool, tenant, team, day (UTC), or tenant and kind of GPU. A tenant sees only its own tasks, and its team's total. The last 25 months are retained.
       operationId: report
       parameters:
         - description: "First day (UTC); default: the earliest with data"
@@ -7876,6 +8011,7 @@ paths:
               - tenant
               - day
               - kind
+              - team
             type: string
       responses:
         "200":
@@ -8556,7 +8692,7 @@ paths:
               schema:
                 $ref: "#/components/schemas/Problem"
           description: Error
-      summary: Change a queued task's priority, TTL, start time or time limit, or a running task's time limit
+      summary: Change a queued task's priority, TTL, start time, time limit, kind of GPU or partition, or a running task's time limit
       tags:
         - tasks
   /v1/tasks/{id}/checkpoint:
@@ -9195,6 +9331,131 @@ paths:
       summary: Resume a parked task as soon as its host has GPUs, or reset a running task's idle timer
       tags:
         - tasks
+  /v1/teams:
+    get:
+      operationId: list-teams
+      parameters:
+        - description: Maximum items per page; a page has fewer if they exceed 4 MiB
+          explode: false
+          in: query
+          name: limit
+          schema:
+            default: 100
+            description: Maximum items per page; a page has fewer if they exceed 4 MiB
+            format: int64
+            maximum: 1000
+            minimum: 1
+            type: integer
+        - description: The cursor next from the previous page
+          explode: false
+          in: query
+          name: after
+          schema:
+            description: The cursor next from the previous page
+            maxLength: 256
+            type: string
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/PageTenant"
+          description: OK
+        default:
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/Problem"
+          description: Error
+      summary: List teams by name, such as team/vision; a tenant sees its own
+      tags:
+        - tenants
+  /v1/teams/{name}:
+    delete:
+      description: For admins only.
+      operationId: delete-team
+      parameters:
+        - description: Name of the tenant or team
+          in: path
+          name: name
+          required: true
+          schema:
+            description: Name of the tenant or team
+            maxLength: 128
+            type: string
+      responses:
+        "204":
+          description: No Content
+        default:
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/Problem"
+          description: Error
+      summary: Remove a team; its members and their tasks stay
+      tags:
+        - tenants
+    get:
+      operationId: get-team
+      parameters:
+        - description: Name of the tenant or team
+          in: path
+          name: name
+          required: true
+          schema:
+            description: Name of the tenant or team
+            maxLength: 128
+            type: string
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/Tenant"
+          description: OK
+        default:
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/Problem"
+          description: Error
+      summary: Show a team
+      tags:
+        - tenants
+    put:
+      description: For admins only.
+      operationId: put-team
+      parameters:
+        - description: Name of the tenant or team
+          in: path
+          name: name
+          required: true
+          schema:
+            description: Name of the tenant or team
+            maxLength: 128
+            type: string
+      requestBody:
+        content:
+          application/json:
+            schema:
+              $ref: "#/components/schemas/TenantSpec"
+        required: true
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/Tenant"
+          description: OK
+        default:
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/Problem"
+          description: Error
+      summary: Create or update a team; its members are kept
+      tags:
+        - tenants
   /v1/tenants:
     get:
       operationId: list-tenants
@@ -9239,12 +9500,12 @@ paths:
       description: For admins only.
       operationId: delete-tenant
       parameters:
-        - description: Name of the tenant
+        - description: Name of the tenant or team
           in: path
           name: name
           required: true
           schema:
-            description: Name of the tenant
+            description: Name of the tenant or team
             maxLength: 128
             type: string
       responses:
@@ -9262,12 +9523,12 @@ paths:
     get:
       operationId: get-tenant
       parameters:
-        - description: Name of the tenant
+        - description: Name of the tenant or team
           in: path
           name: name
           required: true
           schema:
-            description: Name of the tenant
+            description: Name of the tenant or team
             maxLength: 128
             type: string
       responses:
@@ -9324,12 +9585,12 @@ paths:
     get:
       operationId: list-secrets
       parameters:
-        - description: Name of the tenant
+        - description: Name of the tenant or team
           in: path
           name: name
           required: true
           schema:
-            description: Name of the tenant
+            description: Name of the tenant or team
             maxLength: 128
             type: string
       responses:
@@ -9353,12 +9614,12 @@ paths:
       description: For tenants, operators and admins.
       operationId: delete-secret
       parameters:
-        - description: Name of the tenant
+        - description: Name of the tenant or team
           in: path
           name: name
           required: true
           schema:
-            description: Name of the tenant
+            description: Name of the tenant or team
             maxLength: 128
             type: string
         - description: "Name of the secret: letters, digits and . _ -"
@@ -9385,12 +9646,12 @@ paths:
       description: For tenants, operators and admins.
       operationId: put-secret
       parameters:
-        - description: Name of the tenant
+        - description: Name of the tenant or team
           in: path
           name: name
           required: true
           schema:
-            description: Name of the tenant
+            description: Name of the tenant or team
             maxLength: 128
             type: string
         - description: "Name of the secret: letters, digits and . _ -"
@@ -9424,12 +9685,12 @@ paths:
       description: For admins only.
       operationId: revoke-tokens
       parameters:
-        - description: Name of the tenant
+        - description: Name of the tenant or team
           in: path
           name: name
           required: true
           schema:
-            description: Name of the tenant
+            description: Name of the tenant or team
             maxLength: 128
             type: string
       responses:
@@ -9448,12 +9709,12 @@ paths:
       description: For admins only. Prefer make-token, whose tokens have a name and an expiry.
       operationId: create-token
       parameters:
-        - description: Name of the tenant
+        - description: Name of the tenant or team
           in: path
           name: name
           required: true
           schema:
-            description: Name of the tenant
+            description: Name of the tenant or team
             maxLength: 128
             type: string
       responses:
