@@ -1,7 +1,9 @@
 package commands
 
 import (
+	"cmp"
 	"fmt"
+	"math"
 	"slices"
 	"strings"
 	"time"
@@ -63,7 +65,7 @@ func namedPool(site apitype.SlurmSite, c gputype.Choice) string {
 }
 
 // applyPartition narrows s.nodeTypes to those of the job's partitions.
-func (s *submission) applyPartition(c gputype.Choice, opts job.Options) error {
+func (inv *invocation) applyPartition(s *submission, c gputype.Choice, opts job.Options) error {
 	selectsKind := func(name string) bool { one, _ := gputype.Resolve(s.site, name); return one.Models != nil }
 	if !slices.ContainsFunc(c.Names, selectsKind) {
 		return nil
@@ -74,11 +76,51 @@ func (s *submission) applyPartition(c gputype.Choice, opts job.Options) error {
 		return fmt.Errorf("%spartition %s has only GPUs of the type %s, and the job asks for %s: change its partition, or its GPU type or constraint",
 			console.ImpossibleRequest, strings.Join(c.Names, ","), typesOf(c.Models), typesOf(gputype.Models(s.nodeTypes)))
 	}
-	s.nodeTypes, s.filteredByGPU = kept, true
+	s.nodeTypes = kept
+	namesOnlyKinds := c.Models != nil && strings.Join(c.Names, ",") == opts.Get("partition")
+	if !namesOnlyKinds {
+		r := s.job.Request
+		getsGPUs := r.GPUs+r.GPUsPerNode+r.GPUsPerTask > 0 || opts.Has("exclusive")
+		if dropped := s.keepLimitOfFirst(c.Names[0], opts); len(dropped) > 0 && getsGPUs {
+			inv.Warnf("leaving out %s, whose time limit is below that of partition %s: give a --time that fits to use it too",
+				typesOf(dropped), c.Names[0])
+		}
+	}
+	s.filteredByGPU = true
 	if len(c.Names) > 1 {
 		s.dropShortPartitions(opts)
 	}
 	return nil
+}
+
+// keepLimitOfFirst leaves out the kinds that would shorten a job without a time limit of its own, and returns them. A task has
+// the shortest limit of its kinds wherever it runs, so a fallback would otherwise cut it short even in its first partition.
+func (s *submission) keepLimitOfFirst(name string, opts job.Options) (dropped []string) {
+	if own, _ := job.ParseTimeLimit(opts.Get("time")); own > 0 {
+		return nil
+	}
+	limitOn := func(n apitype.NodeType) time.Duration {
+		most, byDefault := timeLimitsOn(s.pools, n)
+		if opts.Has("time") { // It asks for the maximum.
+			byDefault = 0
+		}
+		return cmp.Or(byDefault, most, math.MaxInt64)
+	}
+	first, _ := gputype.Resolve(s.site, name)
+	getsDefaultKind := first.Models == nil && !s.filteredByGPU && slices.ContainsFunc(s.nodeTypes, func(n apitype.NodeType) bool { return n.Default })
+	var limits []time.Duration
+	for _, n := range s.nodeTypes {
+		if first.Has(n.Model) && (n.Default || !getsDefaultKind) {
+			limits = append(limits, limitOn(n))
+		}
+	}
+	if limits == nil {
+		return nil
+	}
+	isShorter := func(n apitype.NodeType) bool { return limitOn(n) < slices.Min(limits) }
+	shorter := slices.DeleteFunc(slices.Clone(s.nodeTypes), func(n apitype.NodeType) bool { return !isShorter(n) })
+	s.nodeTypes = slices.DeleteFunc(s.nodeTypes, isShorter)
+	return gputype.Models(shorter)
 }
 
 func typesOf(models []string) string { return gputype.Of(strings.Join(models, " or ")) }
@@ -89,7 +131,7 @@ func (s *submission) dropShortPartitions(opts job.Options) {
 	for _, name := range []string{"time", "time-min"} {
 		wanted, _ := job.ParseTimeLimit(opts.Get(name))
 		kept := slices.DeleteFunc(slices.Clone(s.nodeTypes), func(n apitype.NodeType) bool {
-			limit := maxRunOf(s.pools, n)
+			limit, _ := timeLimitsOn(s.pools, n)
 			return limit > 0 && limit < wanted
 		})
 		if len(kept) > 0 {
@@ -99,14 +141,15 @@ func (s *submission) dropShortPartitions(opts job.Options) {
 	}
 }
 
-// maxRunOf is the caller's time limit on a node type's kind of GPU, or 0.
-func maxRunOf(pools []apitype.Pool, n apitype.NodeType) (limit time.Duration) {
+// timeLimitsOn returns the caller's longest and default time limits on a node type's kind of GPU. Each is 0 if there is none.
+func timeLimitsOn(pools []apitype.Pool, n apitype.NodeType) (most, byDefault time.Duration) {
 	for _, pool := range pools {
 		for _, kind := range pool.Kinds {
 			if pool.Name == n.Pool && kind.Kind == n.Model {
-				limit, _ = work.ParseTimeLimit(kind.MaxRun)
+				most, _ = work.ParseTimeLimit(kind.MaxRun)
+				byDefault, _ = work.ParseTimeLimit(kind.DefaultRun)
 			}
 		}
 	}
-	return limit
+	return most, byDefault
 }

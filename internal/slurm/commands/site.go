@@ -81,7 +81,7 @@ func (inv *invocation) selectNodes(s *submission, opts job.Options) error {
 	if s.filteredByGPU {
 		s.spec.Labels[gputype.KindLabel] = strings.Join(gputype.Models(s.nodeTypes), "|")
 	}
-	return s.applyPartition(partition, opts)
+	return inv.applyPartition(s, partition, opts)
 }
 
 // constraintTerms reads --constraint as terms that must all hold, each with its alternatives. Brackets

@@ -95,11 +95,11 @@ func TestOneServerWithTwoKinds(t *testing.T) {
 
 	const both = "gpus=1:A100-80GB|" + rtx + " "
 	checkTranslations(t, site, map[string][]string{
-		"-G1 -p small,big,debug":                   {both, noWarning},
-		"-G1 -p debug,small":                       {both, noWarning},
-		"-G1 -p small,lab":                         {both, noWarning},
+		"-G1 -p small,big,debug -t 60":             {both, noWarning},
+		"-G1 -p debug,small -t 60":                 {both, noWarning},
+		"-G1 -p small,lab -t 60":                   {both, noWarning},
 		"-G1 -p debug,lab":                         {"gpus=1 ", noWarning},
-		"-G1 -p small,typo,big":                    {both, "no partition typo: using small,big"},
+		"-G1 -p small,typo,big -t 60":              {both, "no partition typo: using small,big"},
 		"-G1 -p small,big,debug -t 2-0":            {"gpus=1:" + rtx + " ", noWarning},
 		"-G1 -p big -t 2-0":                        {"gpus=1:A100-80GB "}, // The server refuses it.
 		"-p small,big --gres=gpu:a100:1":           {"gpus=1:A100-80GB ", noWarning},
@@ -109,6 +109,21 @@ func TestOneServerWithTwoKinds(t *testing.T) {
 		"-p small --gpus-per-task=a100:1 -n1":      {console.ImpossibleRequest},
 		"-p small -G1 -C a100":                     {console.ImpossibleRequest},
 		"-p small --tres-per-task=gres/gpu:a100=1": {console.ImpossibleRequest},
+	})
+
+	// Without a limit of its own, a job would be killed after the A100s' one day, even on another GPU.
+	const onlySmall, leftOut = "gpus=1:" + rtx + " ", "leaving out a100_80gb"
+	checkTranslations(t, site, map[string][]string{
+		"-G1 -p small,debug":               {onlySmall, leftOut},
+		"-G1 -p debug,big":                 {onlySmall, leftOut},
+		"-G1 -p small,big,debug -t 0":      {onlySmall, leftOut},
+		"-G1 -p small,typo,big":            {onlySmall, leftOut},
+		"-G1 -p small,debug --time-min 60": {onlySmall, leftOut},
+		"-G1 -p big,debug":                 {both, noWarning},
+		"-G1 -p small,big":                 {both, noWarning},
+		"-G1 -p debug,big -C a100|rtx":     {both, noWarning},
+		"-Ga100:1 -p small,debug":          {"gpus=1:A100-80GB ", noWarning},
+		"-p small,debug":                   {"gpus=0 ", noWarning},
 	})
 
 	partitions := gputype.PartitionsOf(site)
