@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"maps"
 	"strings"
 	"testing"
 	"time"
@@ -168,4 +169,34 @@ func TestTemporaryQuotaKeepsItsDate(t *testing.T) {
 	l.hasLimit("team/v", 8)
 	l.pass(end.Add(time.Second))
 	l.hasLimit("team/v", 4)
+}
+
+// The command line sends all limits by model, also those that it read from a temporary quota.
+func TestLimitOnOneModelLeavesAnotherTemporary(t *testing.T) {
+	l := newTeamLab(t, 8, teamOfThree(4, 0))
+	type limits = map[string]float64
+	set := func(until work.Time, models limits) {
+		l.step(ChangeQuota{Values: work.Tenant{Name: "ann", LimitModels: models}, Fields: []work.QuotaField{work.FieldModels}, Until: until})
+	}
+	has := func(want limits) {
+		t.Helper()
+		if got := l.e.quota.Entry("ann").InForce().LimitModels; !maps.Equal(got, want) {
+			t.Errorf("got the limits %v, want %v", got, want)
+		}
+	}
+	set(0, limits{"A100": 1, "T4": 1})
+	set(l.now.Add(time.Hour), limits{"A100": 4, "T4": 1})
+	set(0, limits{"A100": 4, "H100": 2})
+	has(limits{"A100": 4, "H100": 2})
+	l.pass(l.now.Add(2 * time.Hour))
+	has(limits{"A100": 1, "H100": 2})
+
+	for _, lasting := range []float64{1, 3, 4} { // Naming the model itself ends its temporary limit.
+		set(l.now.Add(time.Hour), limits{"A100": 4, "H100": 2})
+		set(0, limits{"A100": lasting, "H100": 2})
+		if end := l.e.quota.Entry("ann").NextOverrideEnd(); end != 0 {
+			t.Errorf("a limit of %g ends at %s", lasting, end.Text())
+		}
+		has(limits{"A100": lasting, "H100": 2})
+	}
 }

@@ -2,6 +2,7 @@ package control
 
 import (
 	"errors"
+	"maps"
 	"slices"
 	"time"
 
@@ -55,7 +56,8 @@ func (am *Admin) checkChange(ev ChangeQuota) error {
 
 // changed returns an entry as a change leaves it.
 func (am *Admin) changed(ev ChangeQuota) (work.Tenant, error) {
-	t := am.entryBefore(ev).After(am.Now).WithoutOverrides(ev.Fields...)
+	before := am.entryBefore(ev).After(am.Now)
+	t := before.WithoutOverrides(ev.Fields...)
 	if ev.Until != 0 {
 		t.Overrides = append(t.Overrides, work.Override{Until: ev.Until, Fields: slices.Clone(ev.Fields), Values: work.Tenant{}.With(ev.Values, ev.Fields...)})
 		return t, am.Quota.ValidateChange(t, ev.Fields)
@@ -72,6 +74,9 @@ func (am *Admin) changed(ev ChangeQuota) (work.Tenant, error) {
 		t.Source = ""
 	}
 	t = t.With(ev.Values, ev.Fields...)
+	if slices.Contains(ev.Fields, work.FieldModels) {
+		t = keepOtherModelsTemporary(before, t)
+	}
 	switch err := am.Quota.ValidateChange(t, ev.Fields); {
 	case err != nil || work.IsTeam(t.Name):
 		return t, err
@@ -82,6 +87,37 @@ func (am *Admin) changed(ev ChangeQuota) (work.Tenant, error) {
 	}
 	t.Team = am.teamFor(t)
 	return t, nil
+}
+
+// keepOtherModelsTemporary completes a lasting change of the limits by model. Those are one setting, so the change repeats the
+// temporary limits of the models that it does not mean, which must still end. One that changes nothing makes them all last.
+func keepOtherModelsTemporary(before, t work.Tenant) work.Tenant {
+	i := slices.IndexFunc(before.Overrides, func(o work.Override) bool { return slices.Contains(o.Fields, work.FieldModels) })
+	inForce, wanted := before.Overridden().LimitModels, t.LimitModels
+	if i < 0 || maps.Equal(inForce, wanted) {
+		return t
+	}
+	lasting := map[string]float64{}
+	maps.Copy(lasting, before.LimitModels)
+	for model := range inForce { // map order is irrelevant: each model stands alone
+		if _, stays := wanted[model]; !stays {
+			delete(lasting, model)
+		}
+	}
+	for model, limit := range wanted { // map order is irrelevant: the same
+		if old, had := inForce[model]; !had || old != limit {
+			lasting[model] = limit
+		}
+	}
+	if !maps.Equal(lasting, wanted) {
+		t.LimitModels = lasting
+		t.Overrides = append(t.Overrides, work.Override{
+			Until:  before.Overrides[i].Until,
+			Fields: []work.QuotaField{work.FieldModels},
+			Values: work.Tenant{LimitModels: wanted},
+		})
+	}
+	return t
 }
 
 // withChosenTeam records that an admin has chosen t.Team, unless the configuration file would overrule that.
