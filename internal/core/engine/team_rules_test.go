@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"slices"
 	"testing"
 	"time"
 
@@ -177,6 +178,38 @@ func TestOwnTasksAndABookingDoNotDoubleTheTeamsLimit(t *testing.T) {
 	l.step(Book{Tenant: "ann", Pool: l.pool(), GPUs: 4, From: l.now.Add(time.Hour), Duration: 2 * time.Hour, By: "ann"})
 	l.pass(l.now.Add(61 * time.Minute))
 	l.waits(l.job("ann", 1, time.Hour), "team v uses 4 GPUs")
+}
+
+// Each member books in turn, starts a long task there, and releases the booking for the next.
+func TestBookingsInTurnAtMostDoubleTheTeamsLimit(t *testing.T) {
+	for _, cyBooksFirst := range []bool{false, true} {
+		l := newTeamLab(t, 8, teamOfThree(2, 0))
+		book := func(tenant string, in time.Duration) Book {
+			return Book{Tenant: tenant, Pool: l.pool(), GPUs: 2, From: l.now.Add(in), Duration: time.Hour, By: tenant}
+		}
+		ann := l.job("ann", 2, 20*time.Hour)
+		if cyBooksFirst {
+			l.step(book("cy", 2*time.Hour))
+		}
+		l.step(book("bob", 0))
+		bob := l.job("bob", 2, 20*time.Hour)
+		for _, b := range slices.Clone(l.e.bookings.All()) {
+			if b.Tenant == "bob" {
+				l.step(Unbook{ID: b.ID})
+			}
+		}
+		if cyBooksFirst {
+			l.pass(l.now.Add(121 * time.Minute))
+		} else {
+			l.refuses(book("cy", 0), "the quota limit of team v leaves room for 0 of these 2 GPUs")
+		}
+		runs, waits := bob, l.job("cy", 2, time.Hour)
+		if cyBooksFirst { // Bob has started on the GPUs of her booking, and made way.
+			runs, waits = waits, runs
+		}
+		l.runsNow(ann, runs)
+		l.waits(waits, "team v uses 4 GPUs")
+	}
 }
 
 func TestEstimatesCountTeamMates(t *testing.T) {

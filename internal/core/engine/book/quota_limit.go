@@ -14,8 +14,8 @@ import (
 // tenant's quota limit. Such a booking moves to GPUs that the tenant has anyway, which costs nobody anything. Where it
 // cannot move, the GPUs that the limit would not let it use are open to others (work.Booking.OpenGPUs).
 //
-// Against a team's limit, the team mates' older bookings count too, but not their tasks. A booking is its owner's, and nobody
-// else's later task can take it away.
+// Against a team's limit, the team mates' older bookings count too, but not their tasks within that limit. A booking is its owner's,
+// and nobody else's ordinary task can take it away. What they hold beyond the limit counts, or bookings in turn would add up.
 
 // EnforceLimits fits each booking of the next day to its tenant's quota limit, and reports whether any changed.
 // It follows a scheduling cycle, and walks all leases for each such booking of a tenant with limits.
@@ -84,34 +84,57 @@ func (bp *Policy) fitToLimit(b work.Booking) work.Booking {
 // keptByTenantOf returns what a booking's tenant keeps from others by its tasks and its older bookings of the next day,
 // in thousandths by GPU. lasting is the part that it may still keep when b begins.
 func (bp *Policy) keptByTenantOf(b *work.Booking) (kept, lasting map[int]int) {
-	kept, lasting = map[int]int{}, map[int]int{}
-	add := func(g, milli int, lasts bool) {
-		kept[g] = min(kept[g]+milli, 1000)
-		if lasts {
-			lasting[g] = min(lasting[g]+milli, 1000)
+	kept, lasting = bp.heldByTasks(b, func(tenant string) bool { return tenant == b.Tenant })
+	for _, o := range bp.bookings.All() {
+		if o.Tenant == b.Tenant && o.ID < b.ID && !o.All && bp.beginsWithinADay(&o.Booking) {
+			for _, g := range bp.bookings.KeptGPUs(o) {
+				if kept[g] = 1000; o.Overlaps(b) {
+					lasting[g] = 1000
+				}
+			}
 		}
 	}
+	return kept, lasting
+}
+
+// heldByTasks is keptByTenantOf for the tasks of some tenants.
+func (bp *Policy) heldByTasks(b *work.Booking, counts func(tenant string) bool) (held, lasting map[int]int) {
+	held, lasting = map[int]int{}, map[int]int{}
 	for _, l := range bp.placer.Leases.ByKey { // map order is irrelevant: sums of whole numbers
-		if l.Tenant() != b.Tenant || l.Closing || l.Claim.Ended {
+		if !counts(l.Tenant()) || l.Closing || l.Claim.Ended {
 			continue
 		}
 		lasts := bp.LatestReleaseTime(l.OwningTask) > b.From.Add(bp.Grace(l.OwningTask))
 		for _, p := range l.Parts {
 			for _, s := range slices.Concat(p.Slices, p.ParkedSlices) {
-				if p.Phase != state.PhaseFreed && bp.HostAt(p.Host).Up {
-					add(s.GPU, s.Milli, lasts)
+				if p.Phase == state.PhaseFreed || !bp.HostAt(p.Host).Up {
+					continue
+				}
+				if held[s.GPU] = min(held[s.GPU]+s.Milli, 1000); lasts {
+					lasting[s.GPU] = min(lasting[s.GPU]+s.Milli, 1000)
 				}
 			}
 		}
 	}
-	for _, o := range bp.bookings.All() {
-		if o.Tenant == b.Tenant && o.ID < b.ID && !o.All && bp.beginsWithinADay(&o.Booking) {
-			for _, g := range bp.bookings.KeptGPUs(o) {
-				add(g, 1000, o.Overlaps(b))
-			}
+	return held, lasting
+}
+
+// matesBeyondLimit returns what team mates' tasks may hold beyond the team's limits when b begins, in thousandths by GPU. It leaves
+// out the GPUs of the team's bookings, which count as such.
+func (bp *Policy) matesBeyondLimit(team string, b *work.Booking) map[int]int {
+	_, beyond := bp.heldByTasks(b, func(tenant string) bool { return tenant != b.Tenant && bp.quota.AreMates(tenant, b.Tenant) })
+	for _, g := range slices.Concat(append(bp.bookedAtOneTime(b, bp.isOf(team)), b.GPUs)...) {
+		delete(beyond, g)
+	}
+	limit, total, byModel := bp.quota.LimitMilli(team), 0, map[string]int{}
+	for _, g := range slices.Sorted(maps.Keys(beyond)) {
+		model, milli := bp.GPUAt(g).Model, beyond[g]
+		if (limit == 0 || total < limit) && !bp.quota.IsModelUsedUp(team, model, byModel[model]) {
+			total, byModel[model] = total+milli, byModel[model]+milli
+			delete(beyond, g)
 		}
 	}
-	return kept, lasting
+	return beyond
 }
 
 // beyondLimit counts the GPUs of a booking of which its tenant could use no part while it keeps these others.
@@ -121,8 +144,12 @@ func (bp *Policy) beyondLimit(b *work.Booking, others map[int]int) int {
 		return n
 	}
 	isOlder := func(o *calendar.Entry) bool { return o.ID < b.ID && bp.quota.AreMates(o.Tenant, b.Tenant) }
+	beyond := bp.matesBeyondLimit(team, b)
 	for _, booked := range bp.bookedAtOneTime(b, isOlder) {
 		withMates := maps.Clone(others)
+		for g, milli := range beyond { // map order is irrelevant: the iterations are independent
+			withMates[g] = min(withMates[g]+milli, 1000)
+		}
 		for _, g := range booked {
 			withMates[g] = 1000
 		}
