@@ -2,7 +2,6 @@ package control
 
 import (
 	"errors"
-	"maps"
 	"slices"
 	"time"
 
@@ -75,7 +74,7 @@ func (am *Admin) changed(ev ChangeQuota) (work.Tenant, error) {
 	}
 	t = t.With(ev.Values, ev.Fields...)
 	if slices.Contains(ev.Fields, work.FieldModels) {
-		t = keepOtherModelsTemporary(before, t)
+		t = quota.KeepOtherModelsTemporary(before, t)
 	}
 	switch err := am.Quota.ValidateChange(t, ev.Fields); {
 	case err != nil || work.IsTeam(t.Name):
@@ -87,37 +86,6 @@ func (am *Admin) changed(ev ChangeQuota) (work.Tenant, error) {
 	}
 	t.Team = am.teamFor(t)
 	return t, nil
-}
-
-// keepOtherModelsTemporary completes a lasting change of the limits by model. Those are one setting, so the change repeats the
-// temporary limits of the models that it does not mean, which must still end. One that changes nothing makes them all last.
-func keepOtherModelsTemporary(before, t work.Tenant) work.Tenant {
-	i := slices.IndexFunc(before.Overrides, func(o work.Override) bool { return slices.Contains(o.Fields, work.FieldModels) })
-	inForce, wanted := before.Overridden().LimitModels, t.LimitModels
-	if i < 0 || maps.Equal(inForce, wanted) {
-		return t
-	}
-	lasting := map[string]float64{}
-	maps.Copy(lasting, before.LimitModels)
-	for model := range inForce { // map order is irrelevant: each model stands alone
-		if _, stays := wanted[model]; !stays {
-			delete(lasting, model)
-		}
-	}
-	for model, limit := range wanted { // map order is irrelevant: the same
-		if old, had := inForce[model]; !had || old != limit {
-			lasting[model] = limit
-		}
-	}
-	if !maps.Equal(lasting, wanted) {
-		t.LimitModels = lasting
-		t.Overrides = append(t.Overrides, work.Override{
-			Until:  before.Overrides[i].Until,
-			Fields: []work.QuotaField{work.FieldModels},
-			Values: work.Tenant{LimitModels: wanted},
-		})
-	}
-	return t
 }
 
 // withChosenTeam records that an admin has chosen t.Team, unless the configuration file would overrule that.
