@@ -180,6 +180,10 @@ func (d settingsDriver) observe(s *Serving) string {
 		s.storeTried(event.RevisionTried{Model: name, Launch: cmp.Or(m.AdapterID, m.Launching.Launch)})
 	}
 	s.syncEndpoint()
+	if r := s.endpoint.Catalogue().Remote("m"); r != nil { // The listing depends on what it says.
+		_, err := r.Facts(d.t.Context())
+		must(d.t, err)
+	}
 	all := s.Models("", true)
 	listed := all[slices.IndexFunc(all, func(m apitype.Model) bool { return m.ID == "m" })]
 	x := s.endpoint.Catalogue().Find("m", "")

@@ -93,6 +93,7 @@ func (m viewedMachine) serveWithWork(t *testing.T) *modelServer {
 	s.mustRun("run", "-d", "sleep", "3600")
 	s.mustRun("run", "-d", "--gpus", "1/7", "sleep", "3600")
 	s.mustRun("run", "-d", "--after", "1", "true")
+	s.mustRun("quota", "set", "team/vision", "--limit", "1")
 	s.addModel("m", modelfiletest.Tiny())
 	s.ask("m")
 	s.waitFor("the job and the fraction run", func() bool {
@@ -118,7 +119,7 @@ func (s *modelServer) readingRoutes() []string {
 	var document struct{ Paths map[string]map[string]any }
 	harness.Must(s.t, s.api.call(s.ctx, http.MethodGet, "/openapi.json", nil, &document))
 	routes := strings.Fields("/ /healthz /metrics /metrics/engines /openapi.yaml")
-	fill := strings.NewReplacer("{id}", "1", "{gpu}", "0", "{model}", "m", "{name}", "default")
+	fill := strings.NewReplacer("{id}", "1", "{gpu}", "0", "{model}", "m", "teams/{name}", "teams/vision", "{name}", "default")
 	for _, path := range slices.Sorted(maps.Keys(document.Paths)) {
 		isSession := slices.Contains([]string{"attach", "exec", "forward"}, filepath.Base(path))
 		if document.Paths[path]["get"] != nil && !isSession {
