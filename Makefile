@@ -60,7 +60,7 @@ test-long: setup-long ## run race, property-based, fault, failover and browser t
 	@./scripts/test.sh
 
 .PHONY: lint
-lint: setup ## golangci-lint (with go vet), ruff, mypy, eslint, and the architecture tests
+lint: setup ## golangci-lint (with go vet), ruff, mypy, eslint, tsc, and the architecture tests
 	@$(TOOL) golangci-lint run --allow-parallel-runners ./... ./testdata/nvml
 	@./scripts/lint-scripts.sh
 	@./scripts/compile-without-cgo.sh

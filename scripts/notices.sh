@@ -54,6 +54,8 @@ heading "An excerpt of the ServeGen traces, in lab bench"
 echo "By Alibaba (https://github.com/alibaba/ServeGen), under the Apache License, Version 2.0. It is selected and rounded."
 heading "A part of Ray's protocol definitions, in gpupool ray"
 echo "By the Ray authors (https://github.com/ray-project/ray), under the Apache License, Version 2.0. It is trimmed."
+heading "Preact, in the web UI"
+cat "$(dirname "$0")/../internal/server/web/page/vendor/LICENSE"
 [[ -n $files ]] || exit 0
 while IFS=$'\t' read -r module root file; do
   if [[ $file == *.h ]]; then

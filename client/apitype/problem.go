@@ -10,6 +10,8 @@ type Problem struct {
 	Errors []Fault `json:"errors,omitempty" nullable:"false" doc:"The first 20 validation errors, and their locations"`
 	Retry  int     `json:"retry_after_s,omitempty" doc:"Seconds after which a retry may succeed, as in Retry-After; absent if retrying does not help"`
 
+	Current map[string]any `json:"current,omitempty" doc:"The present values of the fields that differ from those in the request's expected"`
+
 	OpenAI *OpenAIError `json:"error,omitempty" doc:"The same error in OpenAI's format, on the model routes"`
 }
 

@@ -25,6 +25,7 @@ import (
 
 type logQuery struct {
 	IDPath
+	SearchQuery
 	Member int  `query:"member" minimum:"0" doc:"Index of the gang member"`
 	Follow bool `query:"follow" doc:"Wait for the task to start, and stream until it ends, across restarts"`
 	Tail   int  `query:"tail" minimum:"0" doc:"Only this many of the last lines; 0 = all"`
@@ -48,6 +49,12 @@ type logReader struct {
 
 func (s *streamAPI) taskLogs(ctx context.Context, in *logQuery) (*huma.StreamResponse, error) {
 	lr := &logReader{s: s.server, logQuery: *in, tailBytes: in.LastBytes, reportGap: in.Tail == 0 && in.LastBytes == 0}
+	if in.Search != "" {
+		if in.Follow {
+			return nil, work.Invalidf("expected search or follow, got both: follow the log, and filter it yourself")
+		}
+		lr.Tail, lr.tailBytes, lr.reportGap = 0, 0, false
+	}
 	t, err := lr.status(ctx, s.storedTask)
 	if err != nil {
 		return nil, err
@@ -86,9 +93,15 @@ func (s *streamAPI) taskLogs(ctx context.Context, in *logQuery) (*huma.StreamRes
 			go s.cancelOnRevoke(streamCtx, cancel, callerFrom(ctx))
 		}
 		err := lr.forEachLog(streamCtx, r, func(l runner.Log) (err error) {
-			hadGap, err = copyLog(w, l, lr.reportGap)
-			lr.reportGap = true // Tail applies only to the first attempt.
-			return err
+			write := func(w io.Writer) error {
+				hadGap, err = copyLog(w, l, lr.reportGap)
+				lr.reportGap = true // Tail applies only to the first attempt.
+				return err
+			}
+			if in.Search != "" {
+				return searchLog(w, in.Search, in.Tail, write)
+			}
+			return write(w)
 		})
 		if err == nil && hadGap && lack == "" && !lr.Follow {
 			return errors.New("the log was shortened while it was read") // It is too late for a header.

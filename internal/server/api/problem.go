@@ -86,9 +86,11 @@ func elide(text string, limit int) string {
 
 // problemOf converts an operation's error into its response.
 func (s *server) problemOf(ctx context.Context, err error) error {
-	var p *apitype.Problem
+	p, isProblem := errors.AsType[*apitype.Problem](err)
 	apiErr, isAPIErr := errors.AsType[*work.Error](err)
 	switch {
+	case isProblem && p.Status == http.StatusConflict && !isAPIErr: // It is from apitype.Expected.
+		p.Detail = elide(p.Detail, maxDetailBytes)
 	case isAPIErr:
 		p = toProblem(apiErr)
 	case ctx.Err() != nil: // The client has disconnected or timed out.

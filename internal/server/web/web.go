@@ -20,7 +20,7 @@ import (
 	"github.com/gpupool/gpupool/client/apitype"
 )
 
-//go:embed page
+//go:embed page/*.* page/vendor/*.js page/vendor/LICENSE
 var files embed.FS
 
 // contentSecurityPolicy protects the token in the browser. It allows only same-origin resources, and forbids inline

@@ -10,6 +10,7 @@ export class Refused extends Error {
     this.code = problem.code || '';
     this.field = problem.field || problem.errors?.[0]?.where.match(/^\w+\.(?:spec\.)?(\w+)/)?.[1];
     this.retryAfter = problem.retry_after_s || 0;
+    this.current = problem.current;
   }
 }
 
@@ -27,7 +28,8 @@ const localise = (value) => (typeof value === 'string' ? here(value) : Array.isA
 const parse = (json) => JSON.parse(json, (key, value) => (sentenceKeys.has(key) ? localise(value) : value));
 
 // With relayed, the answer may be an engine's, whose 401 says nothing about the user's token.
-export async function open(path, { method = 'GET', body, headers = {}, signal, token = current(), keepalive, relayed } = {}) {
+export async function open(path, options) {
+  const { method = 'GET', body, headers = {}, signal, token = current(), keepalive, relayed } = options ?? {};
   // Lists of tasks then have only the beginning of a long command.
   const all = { Authorization: 'Bearer ' + token, Prefer: 'return=minimal', ...headers };
   if (body !== undefined) all['Content-Type'] = 'application/json';

@@ -3,7 +3,7 @@ import { el } from './dom.js';
 
 // poll passes the result of load to show: at once, and then every so many milliseconds while the tab is visible. It
 // returns the element that shows a failure, and functions to ask now, to ask unless it is busy or resting, and to stop.
-export function poll(every, load, show) {
+export function poll(every, load, show, fail) {
   const fault = el('p', { role: 'alert', class: 'fault banner' });
   let timer = null;
   let latest = 0; // An answer is dropped if a later request has been made.
@@ -24,7 +24,8 @@ export function poll(every, load, show) {
     const message = result.reason?.message ?? '';
     if (fault.textContent !== message) fault.textContent = message;
     fault.classList.toggle('unreachable', result.reason?.code === 'unreachable');
-    if (!result.reason) show(result.value);
+    if (result.reason) fail?.(result.reason);
+    else show(result.value);
   }
 
   const onVisible = () => { if (!document.hidden) now(); };

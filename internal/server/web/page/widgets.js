@@ -1,6 +1,8 @@
 // The small visual elements that the views share, so that they look alike.
 import { bar, el } from './dom.js';
-import { remember, remembered } from './session.js';
+import { tenantColour } from './colours.js';
+
+export { palette } from './colours.js';
 
 export function badge(state, text = state) { return el('span', { class: `badge ${state}` }, text); }
 
@@ -54,28 +56,4 @@ export function tenantName(name, self) {
   if (!name) return el('span', { class: 'tenant dim' }, 'another tenant');
   const own = name === (self.tenant || self.pays);
   return el('span', { class: `tenant ${tenantColour(name)}`, title: name }, name, own && el('small', null, ' (you)'));
-}
-
-// palette returns a function that gives each name one of the classes c0 to c9 of style.css. It hands them out in order,
-// so that the first ten all differ. After that it passes over those of a name's neighbours.
-export function palette(given = new Map()) {
-  return (name, neighbours = []) => {
-    if (!given.has(name)) {
-      const inOrder = Array.from({ length: 10 }, (_, i) => `c${(given.size + i) % 10}`);
-      given.set(name, inOrder.find((colour) => !neighbours.some((other) => given.get(other) === colour)) ?? inOrder[0]);
-    }
-    return given.get(name);
-  };
-}
-
-// Pages meet the tenants in different orders, so the browser keeps their colours across reloads and tabs.
-const tenantColours = new Map();
-const nextTenantColour = palette(tenantColours);
-
-function tenantColour(name) {
-  if (tenantColours.has(name)) return tenantColours.get(name);
-  for (const [other, colour] of new URLSearchParams(remembered('colours', ''))) tenantColours.set(other, colour);
-  const colour = nextTenantColour(name);
-  remember('colours', String(new URLSearchParams([...tenantColours])));
-  return colour;
 }
