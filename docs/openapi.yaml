@@ -698,6 +698,9 @@ components:
           description: Since when the task has not used its GPUs
           format: date-time
           type: string
+        interruption:
+          $ref: "#/components/schemas/Interruption"
+          description: The booking that preempts the task unless it ends sooner
         name:
           type: string
         phase:
@@ -797,6 +800,18 @@ components:
       required:
         - first
       type: object
+    Interruption:
+      additionalProperties: false
+      properties:
+        at:
+          format: date-time
+          type: string
+        maintenance:
+          description: The booking has all GPUs of the pool
+          type: boolean
+      required:
+        - at
+      type: object
     Judged:
       additionalProperties: false
       properties:
@@ -836,6 +851,10 @@ components:
             - task
             - parked
             - reserve
+          type: string
+        from:
+          description: The start of a booking that has not begun. Tasks that end by then may use the GPU
+          format: date-time
           type: string
         lendable:
           description: Tasks that agreed to be preempted may borrow it now
@@ -3053,9 +3072,20 @@ components:
         blocked:
           $ref: "#/components/schemas/Reason"
           description: The quota limit that the task would exceed
+        ends_by:
+          description: None is available, but a task whose time limit ends by then would start now
+          format: date-time
+          type: string
         guaranteed:
           description: The task would be within its tenant's guaranteed quota, and may preempt borrowers
           type: boolean
+        kinds:
+          description: The only kinds of GPU that are counted, because a task that names none gets the pool's default kind
+          items:
+            type: string
+          type:
+            - array
+            - "null"
         may_start_sooner:
           description: A task of unknown length could end before start
           type: boolean
@@ -3527,6 +3557,12 @@ components:
     PoolMode:
       additionalProperties: false
       properties:
+        expected:
+          additionalProperties: {}
+          description: The values that the client saw of the fields that it changes, by their keys in a pool. If one differs now, the answer is 409, and nothing changes
+          type:
+            - object
+            - "null"
         mode:
           description: "static: whole, exclusive GPUs. shadow: like static, but reports what dynamic would do. dynamic: MIG slices and fractional GPUs; idle GPUs are reclaimed"
           enum:
@@ -3545,6 +3581,10 @@ components:
           examples:
             - conflict
           type: string
+        current:
+          additionalProperties: {}
+          description: The present values of the fields that differ from those in the request's expected
+          type: object
         detail:
           description: Human-readable explanation, with the next step
           type: string
@@ -3597,6 +3637,10 @@ components:
           type: integer
         failed:
           description: "Ended without success: includes expired and cancelled"
+          format: int64
+          type: integer
+        parked:
+          description: Those of running that are parked
           format: int64
           type: integer
         rerun_as:
@@ -4834,6 +4878,9 @@ components:
           description: Its index in the array
           format: int64
           type: integer
+        interruption:
+          $ref: "#/components/schemas/Interruption"
+          description: The booking that preempts the task unless it ends sooner
         kind:
           description: GPU model that it has, or last had
           examples:
@@ -4950,6 +4997,10 @@ components:
           format: int64
           type: integer
         priority:
+          type: string
+        quota_room_at:
+          description: "For a task that waits for its quota limit: when it fits under that, if its tenant's tasks run to their time limits"
+          format: date-time
           type: string
         reason:
           $ref: "#/components/schemas/Reason"
@@ -5090,6 +5141,12 @@ components:
           type:
             - string
             - "null"
+        expected:
+          additionalProperties: {}
+          description: The values that the client saw of the fields that it changes, by their keys in a task. If one differs now, the answer is 409, and nothing changes
+          type:
+            - object
+            - "null"
         kind:
           description: Models of GPU that it accepts, as after the colon in a submission's gpus
           examples:
@@ -5168,6 +5225,14 @@ components:
       properties:
         count:
           description: Number of tasks that the row stands for
+          format: int64
+          type: integer
+        held:
+          description: Those of its tasks that are on hold
+          format: int64
+          type: integer
+        parked:
+          description: Those of its tasks that are parked
           format: int64
           type: integer
         progress:
@@ -5807,6 +5872,12 @@ components:
           type:
             - boolean
             - "null"
+        expected:
+          additionalProperties: {}
+          description: The values that the client saw of the fields that it changes, by their keys in a tenant; a name of null means that it must not exist. If one differs now, the answer is 409, and nothing changes
+          type:
+            - object
+            - "null"
         fields:
           description: "The only settings to change, separated by commas: limit_gpus, guarantee_gpus, max_waiting, max_running, weight, gpu_models, cpus, memory_mib or team. Default: those that differ from the settings in force"
           examples:
@@ -6090,6 +6161,12 @@ components:
     TokenUpdate:
       additionalProperties: false
       properties:
+        expected:
+          additionalProperties: {}
+          description: The values that the client saw of the fields that it changes, by their keys in a token's limits. If one differs now, the answer is 409, and nothing changes
+          type:
+            - object
+            - "null"
         expires_in:
           description: "Lifetime from now: a duration, or never; default: unchanged"
           examples:
@@ -6446,6 +6523,14 @@ paths:
     post:
       description: For tenants, operators and admins.
       operationId: make-booking
+      parameters:
+        - description: Repeating a request with the same key and body returns the same task, lease or booking; another body is a conflict
+          in: header
+          name: Idempotency-Key
+          schema:
+            description: Repeating a request with the same key and body returns the same task, lease or booking; another body is a conflict
+            maxLength: 256
+            type: string
       requestBody:
         content:
           application/json:
@@ -7026,11 +7111,11 @@ paths:
       description: For tenants, operators and admins.
       operationId: create-lease
       parameters:
-        - description: Repeating a request with the same key and body returns the same task; another body is a conflict
+        - description: Repeating a request with the same key and body returns the same task, lease or booking; another body is a conflict
           in: header
           name: Idempotency-Key
           schema:
-            description: Repeating a request with the same key and body returns the same task; another body is a conflict
+            description: Repeating a request with the same key and body returns the same task, lease or booking; another body is a conflict
             maxLength: 256
             type: string
         - description: "W3C Trace Context: the task's trace joins this one, and its process gets it as TRACEPARENT. A malformed value is ignored"
@@ -8396,11 +8481,11 @@ paths:
       description: For tenants, operators and admins.
       operationId: submit-task
       parameters:
-        - description: Repeating a request with the same key and body returns the same task; another body is a conflict
+        - description: Repeating a request with the same key and body returns the same task, lease or booking; another body is a conflict
           in: header
           name: Idempotency-Key
           schema:
-            description: Repeating a request with the same key and body returns the same task; another body is a conflict
+            description: Repeating a request with the same key and body returns the same task, lease or booking; another body is a conflict
             maxLength: 256
             type: string
         - description: "W3C Trace Context: the task's trace joins this one, and its process gets it as TRACEPARENT. A malformed value is ignored"
@@ -8673,6 +8758,13 @@ paths:
             maximum: 9007199254740992
             minimum: 1
             type: integer
+        - description: Repeating a request with the same key and body returns the first answer, for an hour or until the server restarts; another body is a conflict
+          in: header
+          name: Idempotency-Key
+          schema:
+            description: Repeating a request with the same key and body returns the first answer, for an hour or until the server restarts; another body is a conflict
+            maxLength: 256
+            type: string
       requestBody:
         content:
           application/json:
@@ -8995,6 +9087,14 @@ paths:
             maximum: 9007199254740992
             minimum: 1
             type: integer
+        - description: Only the lines that have each of these words, in any case. The whole log is searched, and tail counts matches. Not with follow
+          explode: false
+          in: query
+          name: search
+          schema:
+            description: Only the lines that have each of these words, in any case. The whole log is searched, and tail counts matches. Not with follow
+            maxLength: 256
+            type: string
         - description: Index of the gang member
           explode: false
           in: query
@@ -9434,6 +9534,13 @@ paths:
             description: Name of the tenant or team
             maxLength: 128
             type: string
+        - description: Repeating a request with the same key and body returns the first answer, for an hour or until the server restarts; another body is a conflict
+          in: header
+          name: Idempotency-Key
+          schema:
+            description: Repeating a request with the same key and body returns the first answer, for an hour or until the server restarts; another body is a conflict
+            maxLength: 256
+            type: string
       requestBody:
         content:
           application/json:
@@ -9558,6 +9665,13 @@ paths:
             maxLength: 128
             pattern: ^([A-Za-z0-9][A-Za-z0-9._-]*|[*])$
             patternDescription: letters, digits and . _ -, beginning with a letter or digit; or * for the defaults
+            type: string
+        - description: Repeating a request with the same key and body returns the first answer, for an hour or until the server restarts; another body is a conflict
+          in: header
+          name: Idempotency-Key
+          schema:
+            description: Repeating a request with the same key and body returns the first answer, for an hour or until the server restarts; another body is a conflict
+            maxLength: 256
             type: string
       requestBody:
         content:
@@ -9776,6 +9890,14 @@ paths:
     post:
       description: For tenants, operators and admins. Other than admins, only signed-in users may, and only inference keys of their own tenant.
       operationId: make-token
+      parameters:
+        - description: Repeating a request with the same key and body returns the first answer, for an hour or until the server restarts; another body is a conflict
+          in: header
+          name: Idempotency-Key
+          schema:
+            description: Repeating a request with the same key and body returns the first answer, for an hour or until the server restarts; another body is a conflict
+            maxLength: 256
+            type: string
       requestBody:
         content:
           application/json:
@@ -9870,6 +9992,13 @@ paths:
           schema:
             description: ID of the token
             maxLength: 64
+            type: string
+        - description: Repeating a request with the same key and body returns the first answer, for an hour or until the server restarts; another body is a conflict
+          in: header
+          name: Idempotency-Key
+          schema:
+            description: Repeating a request with the same key and body returns the first answer, for an hour or until the server restarts; another body is a conflict
+            maxLength: 256
             type: string
       requestBody:
         content:

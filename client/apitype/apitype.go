@@ -91,6 +91,8 @@ type TaskChange struct {
 	MinRuntime string `json:"min_runtime,omitempty" format:"time-limit" maxLength:"32" doc:"As in a submission; none to remove it" example:"1h"`
 	Kind       string `json:"kind,omitempty" maxLength:"256" doc:"Models of GPU that it accepts, as after the colon in a submission's gpus" example:"A100|4090"`
 	Partition  string `json:"partition,omitempty" maxLength:"256" doc:"A pool or a name in slurm.partitions, or several of one pool with commas. Without kind, it also decides the kind" example:"big"`
+
+	Expected *Expected `json:"expected,omitempty" doc:"The values that the client saw of the fields that it changes, by their keys in a task. If one differs now, the answer is 409, and nothing changes"`
 }
 
 // LeaseSpec requests GPUs for a program that gpupool does not start. The client must renew the lease,
@@ -295,6 +297,9 @@ type Task struct {
 	Resized   string            `json:"resized,omitempty" doc:"Current request per member, if it differs from the submitted one" example:"4 whole GPUs"`
 	ResizedBy string            `json:"resized_by,omitempty" doc:"Who resized it; absent if it was resized automatically"`
 	Plan      *Plan             `json:"plan,omitempty" doc:"An announced restart or migration"`
+
+	Interruption *Interruption `json:"interruption,omitempty" doc:"The booking that preempts the task unless it ends sooner"`
+	QuotaRoomAt  *time.Time    `json:"quota_room_at,omitempty" doc:"For a task that waits for its quota limit: when it fits under that, if its tenant's tasks run to their time limits"`
 }
 
 // Forecast is a task's predicted run time, based on similar tasks that have ended.
@@ -331,6 +336,8 @@ type Progress struct {
 	RerunOf     uint64    `json:"rerun_of,omitempty" doc:"The array whose tasks this one reruns"`
 	RerunAs     uint64    `json:"rerun_as,omitempty" doc:"The newest array that reruns tasks of this one"`
 	AfterReruns *Failures `json:"after_reruns,omitempty" doc:"What has become of the tasks that failed counts; absent if none was rerun"`
+
+	Parked int `json:"parked,omitempty" doc:"Those of running that are parked"`
 }
 
 // Failures divides the tasks of an array that ended without success. The counts do not overlap.

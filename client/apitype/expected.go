@@ -16,8 +16,8 @@ type Expected map[string]any
 
 // Check returns a *Problem unless each expected value is that of the same field of present, which is a struct.
 // The caller must hold whatever keeps present from changing until its own change is made.
-func (e Expected) Check(present any) error {
-	if len(e) == 0 {
+func (e *Expected) Check(present any) error {
+	if e == nil || len(*e) == 0 {
 		return nil
 	}
 	known := jsonKeys(reflect.Indirect(reflect.ValueOf(present)).Type())

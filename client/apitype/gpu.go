@@ -67,6 +67,8 @@ type Kept struct {
 	Text     string     `json:"text" doc:"The same in words, with the names that the caller may see" example:"models (chat, coder)"`
 	Until    *time.Time `json:"until,omitempty" doc:"The end of the booking, the expected start of the task, the end of the parked task's claim, or the end of the floor unless its models get requests"`
 	Lendable bool       `json:"lendable,omitempty" doc:"Tasks that agreed to be preempted may borrow it now"`
+
+	From *time.Time `json:"from,omitempty" doc:"The start of a booking that has not begun. Tasks that end by then may use the GPU"`
 }
 
 // GPUCapabilities lists the features of a GPU, as its driver has probed them.
@@ -139,6 +141,8 @@ type Holding struct {
 	Started   *time.Time `json:"started,omitempty" doc:"Start of the task's latest run. Another tenant's times are shown only to local users, unless queue.private is set"`
 	RunsUntil *time.Time `json:"runs_until,omitempty" doc:"When the task reaches its time limit"`
 	IdleSince *time.Time `json:"idle_since,omitempty" doc:"Since when the task has not used its GPUs"`
+
+	Interruption *Interruption `json:"interruption,omitempty" doc:"The booking that preempts the task unless it ends sooner"`
 }
 
 // HealthUnreachable is the health of a GPU whose host does not report.

@@ -21,6 +21,9 @@ type TaskRow struct {
 	Task     Task      `json:"task"`
 	Count    int       `json:"count" doc:"Number of tasks that the row stands for"`
 	Progress *Progress `json:"progress,omitempty" doc:"Of its whole array; absent for another tenant's"`
+
+	Held   int `json:"held,omitempty" doc:"Those of its tasks that are on hold"`
+	Parked int `json:"parked,omitempty" doc:"Those of its tasks that are parked"`
 }
 
 // NextGPU says when a task for one whole GPU would start, if the caller submitted it to a pool now.
@@ -35,6 +38,9 @@ type NextGPU struct {
 	StartBy        *time.Time `json:"start_by,omitempty" doc:"Latest start in the present order, from time limits. If present, start is no estimate: show this instead"`
 	MayStartSooner bool       `json:"may_start_sooner,omitempty" doc:"A task of unknown length could end before start"`
 	NoneInService  bool       `json:"none_in_service,omitempty" doc:"None is available, and every GPU of the pool is cordoned, drained, broken or unreachable"`
+
+	EndsBy *time.Time `json:"ends_by,omitempty" doc:"None is available, but a task whose time limit ends by then would start now"`
+	Kinds  []string   `json:"kinds,omitempty" doc:"The only kinds of GPU that are counted, because a task that names none gets the pool's default kind"`
 }
 
 // UseHistory is a task's measured GPU use over time. It is kept in memory, and gets coarser as the task runs on.

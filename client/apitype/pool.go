@@ -89,6 +89,8 @@ type Loan struct {
 // PoolMode is the request to set a pool's mode.
 type PoolMode struct {
 	Mode string `json:"mode" enum:"static,shadow,dynamic" doc:"static: whole, exclusive GPUs. shadow: like static, but reports what dynamic would do. dynamic: MIG slices and fractional GPUs; idle GPUs are reclaimed"`
+
+	Expected *Expected `json:"expected,omitempty" doc:"The values that the client saw of the fields that it changes, by their keys in a pool. If one differs now, the answer is 409, and nothing changes"`
 }
 
 // TimeLimit is one of a pool's rules for run time and idle time. A rule that sets no time exempts its tasks.

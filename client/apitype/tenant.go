@@ -22,6 +22,8 @@ type TenantSpec struct {
 	Fields string     `json:"fields,omitempty" maxLength:"256" example:"limit_gpus,weight" doc:"The only settings to change, separated by commas: limit_gpus, guarantee_gpus, max_waiting, max_running, weight, gpu_models, cpus, memory_mib or team. Default: those that differ from the settings in force"`
 
 	Default bool `json:"default,omitempty" doc:"End all temporary settings, and drop the quotas and weight that were set through the API, so that a tenant follows the defaults; no other field may be set"`
+
+	Expected *Expected `json:"expected,omitempty" doc:"The values that the client saw of the fields that it changes, by their keys in a tenant; a name of null means that it must not exist. If one differs now, the answer is 409, and nothing changes"`
 }
 
 // Resources are the amounts that a tenant's quota can limit, besides its total of GPUs.

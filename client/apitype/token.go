@@ -34,6 +34,8 @@ type TokenUpdate struct {
 	TokensPerMonth *int64 `json:"tokens_per_month,omitempty" minimum:"0" maximum:"1000000000000000" doc:"The same for each calendar month"`
 
 	ExpiresIn string `json:"expires_in,omitempty" format:"span-or-never" maxLength:"32" doc:"Lifetime from now: a duration, or never; default: unchanged" example:"720h"`
+
+	Expected *Expected `json:"expected,omitempty" doc:"The values that the client saw of the fields that it changes, by their keys in a token's limits. If one differs now, the answer is 409, and nothing changes"`
 }
 
 // Rotation is the request to give a token a new secret value.

@@ -99,7 +99,10 @@ func arrayProgress(p apitype.Progress) string {
 	if ended.Cancelled > 0 {
 		text += fmt.Sprintf("%d cancelled, ", ended.Cancelled)
 	}
-	return text + fmt.Sprintf("%d running, %d queued, of %d", p.Running, p.Waiting, p.Size)
+	if p.Parked > 0 {
+		text += fmt.Sprintf("%d parked, ", p.Parked)
+	}
+	return text + fmt.Sprintf("%d running, %d queued, of %d", p.Running-p.Parked, p.Waiting, p.Size)
 }
 
 // explainReruns links a task to its reruns, and suggests the command that reruns or adopts it.
@@ -146,6 +149,8 @@ func (out *lines) explainQueued(x apitype.Explanation, now time.Time) {
 	switch {
 	case t.StartBy != nil:
 		out.addf("expected start: by %s at the latest, from time limits; sooner if tasks end early", Clock(*t.StartBy, now))
+	case t.ExpectedStart == nil && t.QuotaRoomAt != nil:
+		out.addf("expected start: once its quota has room, which is at about %s by the time limits", Clock(*t.QuotaRoomAt, now))
 	case t.ExpectedStart == nil && !ineligible:
 		out.addf("expected start: unknown")
 	case t.ExpectedStart == nil: // The previous line has said that it is not eligible.

@@ -19,12 +19,17 @@ func (e *Engine) NextGPU(poolName, tenant string) (next NextGPU) {
 	}
 	plain := e.plainTask(p, tenant)
 	e.admission.AddDefaults(plain.Spec, false /* statesTimeLimit */)
-	next.Available = e.availableTo(plain)
+	next.Available, next.Kinds = e.availableTo(plain), plain.Spec.Request.Models
 	if e.quota.Tenant(tenant) != nil {
 		if next.Blocked = e.placer.WhyBlocked(plain); next.Blocked.Code != "" {
 			return next
 		}
 		next.Guaranteed = e.pools.WithinGuarantee(plain)
+	}
+	if next.Available == 0 {
+		if limit := e.explainer.LongestLimitToStart(plain); limit > 0 {
+			next.EndsBy = e.env.Now.Add(limit)
+		}
 	}
 	next.Ahead = explain.AheadOfNewTask(e.pools, plain)
 	if next.Ahead < explain.MaxEstimates {

@@ -32,6 +32,8 @@ type KeptFor struct {
 	Until    work.Time // 0 if unknown, or if only an admin ends it
 	Lendable bool      // tasks that agreed to be preempted may borrow it now
 	IsOpen   bool      // jobs may use it if their tenants have used no more than Task's; see cycle/reserve_after.go
+
+	ForMaintenance bool // the booking has all GPUs of its pool
 }
 
 // GPUStates is a view of the GPUs that is valid until the next Step.
@@ -64,7 +66,7 @@ func (e *Engine) GPUStates() GPUStates {
 	for _, b := range e.placer.Bookings.All() {
 		if b.From <= e.env.Now && e.env.Now < b.To {
 			for _, g := range e.placer.Bookings.KeptGPUs(b) {
-				claims[g] = &KeptFor{BookedBy: b.Tenant, Until: b.To}
+				claims[g] = &KeptFor{BookedBy: b.Tenant, ForMaintenance: b.All, Until: b.To}
 			}
 		}
 	}
@@ -141,7 +143,7 @@ func (e *Engine) claimOfNextBooking(t *Task, g int) (next *KeptFor) {
 	for _, b := range e.bookings.All() {
 		keepsGPU := slices.Contains(e.bookings.KeptGPUs(b), g) && !e.placer.MayUseBooked(t, b)
 		if keepsGPU && (next == nil || b.From < next.From) {
-			next = &KeptFor{BookedBy: b.Tenant, From: b.From, Until: b.To, Lendable: true}
+			next = &KeptFor{BookedBy: b.Tenant, ForMaintenance: b.All, From: b.From, Until: b.To, Lendable: true}
 		}
 	}
 	return next

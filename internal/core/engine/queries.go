@@ -218,6 +218,11 @@ func (e *Engine) ExplainTo(v Viewer, id work.TaskID) (Explanation, error) {
 	return e.explainer.ForViewer(v).Explain(id)
 }
 
+// InterruptingBooking returns the first booking that preempts a task unless it ends sooner, or nil.
+func (e *Engine) InterruptingBooking(t *Task) *work.Booking {
+	return e.explainer.InterruptingBooking(t)
+}
+
 // DescribeBorrowing explains whose GPUs a task is borrowing and when it may be preempted. It returns "" if the task
 // borrows none.
 func (e *Engine) DescribeBorrowing(t *Task) string { return e.explainer.DescribeBorrowing(t) }

@@ -55,13 +55,55 @@ func (s *taskAPI) actionRoutes(g group) {
 // changeTask updates the fields that the request sets, and keeps the others.
 func (s *taskAPI) changeTask(ctx context.Context, in *struct {
 	IDPath
+	RetryHeader
 	Body apitype.TaskChange
 }) (*response[apitype.Task], error) {
-	priority, maxRuntime, ttl, err := in.Body.Work()
+	_, err := once(ctx, s.server, in.RetryHeader, in, func(ctx context.Context) (none struct{}, _ error) {
+		change, err := s.changeOf(ctx, in.ID, in.Body)
+		if err != nil {
+			return none, err
+		}
+		defer s.lockChange(in.Body.Expected)()
+		if err := s.checkTask(ctx, in.ID, in.Body.Expected); err != nil {
+			return none, err
+		}
+		_, err = s.Loop.Apply(ctx, change)
+		return none, err
+	})
 	if err != nil {
 		return nil, err
 	}
-	at, err := in.Body.BeginTime()
+	return s.showTask(ctx, in.ID)
+}
+
+// checkTask checks that the caller may see a task, and that it is as expected.
+func (s *taskAPI) checkTask(ctx context.Context, id work.TaskID, expected *apitype.Expected) error {
+	if _, err := s.taskStatus(ctx, id); err != nil || expected == nil {
+		return err
+	}
+	present, err := s.showTask(ctx, id)
+	if err != nil {
+		return err
+	}
+	return expected.Check(present.Body)
+}
+
+// lockChange keeps other changes from coming between the check of what is expected and the change itself.
+func (s *server) lockChange(expected *apitype.Expected) (unlock func()) {
+	if expected == nil {
+		s.changeMu.RLock()
+		return s.changeMu.RUnlock
+	}
+	s.changeMu.Lock()
+	return s.changeMu.Unlock
+}
+
+func (s *taskAPI) changeOf(ctx context.Context, id work.TaskID, body apitype.TaskChange) (engine.Event, error) {
+	priority, maxRuntime, ttl, err := body.Work()
+	if err != nil {
+		return nil, err
+	}
+	at, err := body.BeginTime()
 	if err != nil {
 		return nil, err
 	}
@@ -69,15 +111,15 @@ func (s *taskAPI) changeTask(ctx context.Context, in *struct {
 	if !at.IsZero() {
 		begin = new(work.TimeOf(at))
 	}
-	minRuntime, err := in.Body.MinTimeLimit()
+	minRuntime, err := body.MinTimeLimit()
 	if err != nil {
 		return nil, err
 	}
-	move, err := s.planMove(ctx, in.ID, in.Body)
+	move, err := s.planMove(ctx, id, body)
 	if err != nil {
 		return nil, err
 	}
-	id, by := in.ID, callerFrom(ctx)
+	by := callerFrom(ctx)
 	change := engine.ChangeSpec{
 		Task:       id,
 		By:         by.String(),
@@ -89,10 +131,10 @@ func (s *taskAPI) changeTask(ctx context.Context, in *struct {
 		Move:       move,
 		Operator:   by.seesAllTenants(),
 	}
-	if in.Body.Extends() {
-		return s.applyToTask(ctx, id, engine.ExtendLimit{ChangeSpec: change})
+	if body.Extends() {
+		return engine.ExtendLimit{ChangeSpec: change}, nil
 	}
-	return s.applyToTask(ctx, id, change)
+	return change, nil
 }
 
 // applyToTask applies an event to a task that the caller may see, and shows the result.

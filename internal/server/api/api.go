@@ -115,6 +115,9 @@ type server struct {
 	// tenantMu is held while a tenant or its tokens are read, changed and written back, so that no
 	// concurrent change is lost.
 	tenantMu sync.Mutex
+	// changeMu is held while a task or a pool is changed. A change that expects certain values has it alone.
+	changeMu sync.RWMutex
+	answers  answers
 }
 
 // New returns the API's handler. It serves /v1, /openapi.json, /openapi.yaml, /metrics, /healthz and /health. Event

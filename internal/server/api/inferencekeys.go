@@ -40,17 +40,27 @@ func (s *tokenAPI) importKey(ctx context.Context, t work.Token, key string) (_ a
 
 func (s *tokenAPI) updateToken(ctx context.Context, in *struct {
 	TokenPath
+	RetryHeader
 	Body apitype.TokenUpdate
 }) (*response[apitype.TokenInfo], error) {
+	return once(ctx, s.server, in.RetryHeader, in, func(ctx context.Context) (*response[apitype.TokenInfo], error) {
+		return s.changeToken(ctx, in.ID, in.Body)
+	})
+}
+
+func (s *tokenAPI) changeToken(ctx context.Context, id string, update apitype.TokenUpdate) (*response[apitype.TokenInfo], error) {
 	s.tenantMu.Lock()
 	defer s.tenantMu.Unlock()
-	t, known := s.Loop.Auth().Tokens.Get(in.ID)
+	t, known := s.Loop.Auth().Tokens.Get(id)
 	if !known {
-		return nil, work.NotFoundf("token %q not found: gpupool tokens lists their IDs", in.ID)
+		return nil, work.NotFoundf("token %q not found: gpupool tokens lists their IDs", id)
 	}
-	if in.Body.ExpiresIn != "" {
+	if err := update.Expected.Check(cmp.Or(s.tokenInfo(t).Limits, &apitype.TokenLimits{})); err != nil {
+		return nil, err
+	}
+	if update.ExpiresIn != "" {
 		var err error
-		if t.Expires, err = parseExpiry("expires_in", in.Body.ExpiresIn, 0, s.now()); err != nil {
+		if t.Expires, err = parseExpiry("expires_in", update.ExpiresIn, 0, s.now()); err != nil {
 			return nil, err
 		}
 		if t.Expires != 0 { // The value from before a rotation must not outlive the token.
@@ -58,14 +68,14 @@ func (s *tokenAPI) updateToken(ctx context.Context, in *struct {
 		}
 	}
 	wasCounted := t.Allowance != work.Allowance{}
-	t.TokensPerDay = *cmp.Or(in.Body.TokensPerDay, &t.TokensPerDay)
-	t.TokensPerMonth = *cmp.Or(in.Body.TokensPerMonth, &t.TokensPerMonth)
+	t.TokensPerDay = *cmp.Or(update.TokensPerDay, &t.TokensPerDay)
+	t.TokensPerMonth = *cmp.Or(update.TokensPerMonth, &t.TokensPerMonth)
 	if !wasCounted && t.Allowance != (work.Allowance{}) {
 		t.Spent = s.Models.LoggedSpending(ctx, t.ID)
 	}
-	t.Models = *cmp.Or(in.Body.Models, &t.Models)
-	t.RequestsPerMinute = *cmp.Or(in.Body.RequestsPerMinute, &t.RequestsPerMinute)
-	t.TokensPerMinute = *cmp.Or(in.Body.TokensPerMinute, &t.TokensPerMinute)
+	t.Models = *cmp.Or(update.Models, &t.Models)
+	t.RequestsPerMinute = *cmp.Or(update.RequestsPerMinute, &t.RequestsPerMinute)
+	t.TokensPerMinute = *cmp.Or(update.TokensPerMinute, &t.TokensPerMinute)
 	_, err := s.Loop.Apply(ctx, engine.SetToken{Token: t})
 	return respond(s.tokenInfo(t), err)
 }

@@ -20,36 +20,49 @@ const maxOverride = 10 * 365 * 24 * time.Hour
 // changeFor converts a request to set the quotas of a tenant, a team or the defaults. It also says what those will not do.
 func (s *tenantAPI) changeFor(name string, old work.Tenant, spec apitype.TenantSpec) (_ engine.Event, warnings []string, _ error) {
 	t := requestedQuota(name, old.InForce(), spec)
-	replacesAll := !work.IsTeam(name) && spec.Team == nil && spec.Until == nil && spec.Fields == "" && len(old.Overrides) == 0
+	fields, err := parseFields(spec.Fields)
+	if err != nil {
+		return nil, nil, err
+	}
+	isLasting := !work.IsTeam(name) && spec.Team == nil && spec.Until == nil
 	switch {
-	case replacesAll && name == work.TenantDefaultsName:
+	case isLasting && name == work.TenantDefaultsName:
+		if fields != nil {
+			t = work.Tenant{Name: name}.With(old, work.QuotaFields()...).With(t, fields...)
+		}
 		warnings = append(QuotaWarnings(s.Loop, []work.Tenant{t}), reachOfDefaults(s.Loop, t)...)
 		return engine.SetDefaults{Defaults: t, UserLimitGPUs: s.UserTenantLimit}, warnings, nil
-	case replacesAll:
+	case isLasting && fields == nil && len(old.Overrides) == 0:
 		return engine.SetTenant{Tenant: t}, QuotaWarnings(s.Loop, []work.Tenant{t}), nil
 	}
 
-	// A client that writes back what it has read must not make a temporary setting last.
-	change := engine.ChangeQuota{Values: t, Fields: differingFields(old.InForce(), t)}
-	if spec.Fields != "" {
-		change.Fields = nil
-		for field := range strings.SplitSeq(spec.Fields, ",") {
-			if !slices.Contains(work.QuotaFields(), work.QuotaField(field)) {
-				return nil, nil, work.Invalidf("fields: expected some of %s, got %q", strings.Trim(fmt.Sprint(work.QuotaFields()), "[]"), field)
-			}
-			change.Fields = append(change.Fields, work.QuotaField(field))
-		}
-		change.Fields = slices.Compact(slices.Sorted(slices.Values(change.Fields)))
+	change := engine.ChangeQuota{Values: t, Fields: fields}
+	if fields == nil { // A client that writes back what it has read must not make a temporary setting last.
+		change.Fields = differingFields(old.InForce(), t)
 	}
 	if spec.Until != nil {
 		if ahead := time.Until(*spec.Until); ahead.Abs() > maxOverride {
-			return nil, nil, work.Invalidf("until: expected a time in the next ten years, got %s", spec.Until.Format(time.RFC3339))
+			return nil, nil, work.Invalidf("until: expected a time in the next ten years, got %s", spec.Until.Format(time.RFC3339)).In("until")
 		}
 		change.Until = work.TimeOf(*spec.Until)
 	}
 	result := old.InForce().With(t, change.Fields...)
 	result.Name = name
 	return change, QuotaWarnings(s.Loop, []work.Tenant{result}), nil
+}
+
+// parseFields returns nil for an empty list.
+func parseFields(list string) (fields []work.QuotaField, _ error) {
+	if list == "" {
+		return nil, nil
+	}
+	for field := range strings.SplitSeq(list, ",") {
+		if !slices.Contains(work.QuotaFields(), work.QuotaField(field)) {
+			return nil, work.Invalidf("fields: expected some of %s, got %q", strings.Trim(fmt.Sprint(work.QuotaFields()), "[]"), field)
+		}
+		fields = append(fields, work.QuotaField(field))
+	}
+	return slices.Compact(slices.Sorted(slices.Values(fields))), nil
 }
 
 // requestedQuota returns the settings of a request. For those that it may leave out, it has the present ones.

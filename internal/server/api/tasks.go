@@ -52,7 +52,7 @@ func (s *taskAPI) routes() {
 
 // KeyHeader makes a submission idempotent.
 type KeyHeader struct {
-	Key string `header:"Idempotency-Key" maxLength:"256" doc:"Repeating a request with the same key and body returns the same task; another body is a conflict"`
+	Key string `header:"Idempotency-Key" maxLength:"256" doc:"Repeating a request with the same key and body returns the same task, lease or booking; another body is a conflict"`
 }
 
 func (s *taskAPI) submitTask(ctx context.Context, in *struct {

@@ -45,18 +45,28 @@ func (s *tenantAPI) getTeam(ctx context.Context, in *NamePath) (*response[apityp
 
 func (s *tenantAPI) putTeam(ctx context.Context, in *struct {
 	NamePath
+	RetryHeader
 	Body apitype.TenantSpec
 }) (*response[apitype.Tenant], error) {
 	if err := work.CheckTeamName(in.Name); err != nil {
 		return nil, err
 	}
+	name := work.TeamPrefix + in.Name
+	return once(ctx, s.server, in.RetryHeader, []any{name, in.Body}, func(ctx context.Context) (*response[apitype.Tenant], error) {
+		return s.setTeam(ctx, name, in.Body)
+	})
+}
+
+func (s *tenantAPI) setTeam(ctx context.Context, name string, spec apitype.TenantSpec) (*response[apitype.Tenant], error) {
 	s.tenantMu.Lock()
 	defer s.tenantMu.Unlock()
-	name := work.TeamPrefix + in.Name
-	if in.Body.Default {
-		return s.resetQuota(ctx, name, in.Body)
+	if err := s.checkQuota(name, spec.Expected); err != nil {
+		return nil, err
 	}
-	change, warnings, err := s.changeFor(name, s.Loop.Auth().Teams[name], in.Body)
+	if spec.Default {
+		return s.resetQuota(ctx, name, spec)
+	}
+	change, warnings, err := s.changeFor(name, s.Loop.Auth().Teams[name], spec)
 	if err != nil {
 		return nil, err
 	}

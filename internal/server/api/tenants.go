@@ -73,34 +73,64 @@ func (s *tenantAPI) getTenant(ctx context.Context, in *NamePath) (*response[apit
 
 func (s *tenantAPI) putTenant(ctx context.Context, in *struct {
 	Name string `path:"name" maxLength:"128" pattern:"^([A-Za-z0-9][A-Za-z0-9._-]*|[*])$" patternDescription:"letters, digits and . _ -, beginning with a letter or digit; or * for the defaults"`
+	RetryHeader
 	Body apitype.TenantSpec
 }) (*response[apitype.Tenant], error) {
-	s.RefreshGroups(ctx, in.Name) // Its user may have left the group that gave it its quota.
+	return once(ctx, s.server, in.RetryHeader, in, func(ctx context.Context) (*response[apitype.Tenant], error) {
+		return s.setTenant(ctx, in.Name, in.Body)
+	})
+}
+
+// checkQuota checks that a tenant, a team or the defaults are as expected. The caller holds s.tenantMu.
+func (s *tenantAPI) checkQuota(name string, expected *apitype.Expected) error {
+	if expected == nil {
+		return nil
+	}
+	var rows []apitype.Tenant
+	switch {
+	case name == work.TenantDefaultsName:
+		rows = append(rows, s.defaults())
+	case work.IsTeam(name):
+		rows = s.Loop.Teams(query.Scope{All: true}, "")
+	default:
+		rows = s.Loop.Tenants(query.Scope{Tenant: name}, "")
+	}
+	if i := slices.IndexFunc(rows, func(t apitype.Tenant) bool { return t.Name == name }); i >= 0 {
+		return expected.Check(rows[i])
+	}
+	return expected.Check(apitype.Tenant{})
+}
+
+func (s *tenantAPI) setTenant(ctx context.Context, name string, spec apitype.TenantSpec) (*response[apitype.Tenant], error) {
+	s.RefreshGroups(ctx, name) // Its user may have left the group that gave it its quota.
 	s.tenantMu.Lock()
 	defer s.tenantMu.Unlock()
-	if in.Body.Default {
-		return s.resetQuota(ctx, in.Name, in.Body)
+	if err := s.checkQuota(name, spec.Expected); err != nil {
+		return nil, err
 	}
-	old, exists := s.Loop.Auth().Tenants[in.Name]
-	if in.Name == work.TenantDefaultsName {
+	if spec.Default {
+		return s.resetQuota(ctx, name, spec)
+	}
+	old, exists := s.Loop.Auth().Tenants[name]
+	if name == work.TenantDefaultsName {
 		old = s.Loop.TenantDefaults()
 	} else if !exists {
-		if err := s.clearName(in.Name, time.Time{}); err != nil {
+		if err := s.clearName(name, time.Time{}); err != nil {
 			return nil, err
 		}
 	}
-	change, warnings, err := s.changeFor(in.Name, old, in.Body)
+	change, warnings, err := s.changeFor(name, old, spec)
 	if err != nil {
 		return nil, err
 	}
 	hurt, err := s.Loop.Administer(ctx, change)
-	if err == nil && !exists && in.Name != work.TenantDefaultsName {
-		err = s.Owners.Created(ctx, s.Loop, in.Name)
+	if err == nil && !exists && name != work.TenantDefaultsName {
+		err = s.Owners.Created(ctx, s.Loop, name)
 	}
 	if err != nil {
 		return nil, err
 	}
-	return s.respondToChange(ctx, in.Name, warnings, hurt)
+	return s.respondToChange(ctx, name, warnings, hurt)
 }
 
 // respondToChange shows a tenant or a team, with what its quotas will not do, and whom they hurt.
@@ -119,7 +149,7 @@ func (s *tenantAPI) respondToChange(ctx context.Context, name string, warnings, 
 
 // resetQuota ends temporary settings, and returns a tenant to the default quotas. The caller holds s.tenantMu.
 func (s *tenantAPI) resetQuota(ctx context.Context, name string, spec apitype.TenantSpec) (*response[apitype.Tenant], error) {
-	if spec != (apitype.TenantSpec{Default: true}) {
+	if spec != (apitype.TenantSpec{Default: true, Expected: spec.Expected}) {
 		return nil, work.Invalidf("expected default or quotas, got both: a tenant with a quota of its own does not follow the defaults")
 	}
 	hurt, err := s.Loop.Administer(ctx, engine.ResetQuota{Tenant: name, UserLimitGPUs: s.UserTenantLimit})

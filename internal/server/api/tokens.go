@@ -118,8 +118,11 @@ func (s *tokenAPI) listTokens(ctx context.Context, in *NamesQuery) (*response[ap
 	return pageLacking(page, s.otherServersNote("last uses", tokentotals.Period{Since: s.now().Add(-defaultExpiry)})), nil
 }
 
-func (s *tokenAPI) makeToken(ctx context.Context, in *struct{ Body apitype.TokenSpec }) (*response[apitype.NewToken], error) {
-	issued, err := s.issueToken(ctx, in.Body)
+func (s *tokenAPI) makeToken(ctx context.Context, in *struct {
+	RetryHeader
+	Body apitype.TokenSpec
+}) (*response[apitype.NewToken], error) {
+	issued, err := once(ctx, s.server, in.RetryHeader, in, func(ctx context.Context) (apitype.NewToken, error) { return s.issueToken(ctx, in.Body) })
 	return created(issued, "/v1/tokens/", issued.ID), err
 }
 

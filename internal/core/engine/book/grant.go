@@ -58,8 +58,26 @@ func (bp *Policy) validate(ev Book) error {
 	return nil
 }
 
+// answerRepetition replies with the tenant's booking that has the request's idempotency key, if there is one.
+func (bp *Policy) answerRepetition(ev Book) (isRepeated bool, _ error) {
+	for _, b := range bp.bookings.All() {
+		switch {
+		case ev.IdempotencyKey == "" || b.IdempotencyKey != ev.IdempotencyKey || b.Tenant != ev.Tenant:
+		case b.Fingerprint != ev.Fingerprint:
+			return true, work.Conflictf("this idempotency key has made booking %d, from another request: send a new key", b.ID)
+		default:
+			bp.Out.Task = work.TaskID(b.ID)
+			return true, nil
+		}
+	}
+	return false, nil
+}
+
 // Book grants a booking, or says why it cannot.
 func (bp *Policy) Book(ev Book) error {
+	if isRepeated, err := bp.answerRepetition(ev); isRepeated {
+		return err
+	}
 	if err := bp.validate(ev); err != nil {
 		return err
 	}
@@ -76,6 +94,7 @@ func (bp *Policy) Book(ev Book) error {
 		}
 		return refusal
 	}
+	b.IdempotencyKey, b.Fingerprint = ev.IdempotencyKey, ev.Fingerprint
 	bp.Out.Task = work.TaskID(b.ID) // The reply carries the booking's ID in this field.
 	bp.Emit(state.Booked{Booking: *b})
 	return nil
@@ -448,6 +467,8 @@ type (
 		By           string
 		Operator     bool   // may take GPUs that are reserved for a queued task
 		Kind         string // of the GPUs, as work.Kinds reads it; "" for any
+
+		IdempotencyKey, Fingerprint string // see work.Booking
 	}
 	// Unbook cancels an advance reservation.
 	Unbook struct {

@@ -13,6 +13,9 @@ import (
 
 // BookAll books every GPU of a pool, for its maintenance.
 func (bp *Policy) BookAll(ev Book) error {
+	if isRepeated, err := bp.answerRepetition(ev); isRepeated {
+		return err
+	}
 	ev.GPUs = 1
 	if err := bp.validate(ev); err != nil {
 		return err
@@ -20,6 +23,7 @@ func (bp *Policy) BookAll(ev Book) error {
 	from := max(ev.From, bp.Now)
 	b := work.Booking{ID: bp.bookings.NextID(), Tenant: ev.Tenant, Pool: ev.Pool, From: from, To: from.Add(ev.Duration), By: ev.By}
 	b.ByOperator, b.All = true, true
+	b.IdempotencyKey, b.Fingerprint = ev.IdempotencyKey, ev.Fingerprint
 	for _, o := range bp.bookings.All() {
 		if o.Overlaps(&b) {
 			return work.Conflictf("cannot book all GPUs: booking %d of %s has %s from %s to %s; choose another time, or cancel it with gpupool book remove %[1]d",

@@ -41,7 +41,7 @@ func (am *Admin) checkChange(ev ChangeQuota) error {
 	case name == work.TenantDefaultsName:
 		return work.Invalidf("expected a tenant or a team, got %q: the defaults can have no team and no end", name)
 	case ev.Until != 0 && ev.Until <= am.Now:
-		return work.Invalidf("expected an end in the future, got %s", ev.Until.Std().UTC().Format(time.RFC3339))
+		return work.Invalidf("expected an end in the future, got %s", ev.Until.Std().UTC().Format(time.RFC3339)).In("until")
 	case ev.Until != 0 && len(ev.Fields) == 0:
 		return work.Invalidf("expected a quota that ends at %s, got none that differs from the present ones", ev.Until.Text())
 	case ev.Until != 0 && work.IsTeam(name) && am.Quota.Entry(name) == nil:

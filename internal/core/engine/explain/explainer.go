@@ -3,6 +3,7 @@ package explain
 import (
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/gpupool/gpupool/internal/core/engine/calendar"
 	"github.com/gpupool/gpupool/internal/core/engine/filter"
@@ -290,12 +291,21 @@ func (ex *Explainer) asVictim(o work.Owner) (recall.Candidate, bool) {
 // DescribeBorrowing explains whose GPUs a task is borrowing and when it may be preempted. It returns "" if the task
 // borrows none.
 func (ex *Explainer) DescribeBorrowing(t *state.Task) string {
+	b := ex.InterruptingBooking(t)
+	if b == nil || !b.All {
+		return ex.describeLoan(t, describeInterruption(b))
+	}
+	return strings.TrimSuffix(describeInterruption(b)+"; "+ex.describeLoan(t, ""), "; ") // No loan may hide maintenance.
+}
+
+// describeLoan gives the likeliest cause of a preemption. warning is that of a booking, if there is one.
+func (ex *Explainer) describeLoan(t *state.Task, warning string) string {
 	l := t.CurrentLease
 	if l == nil || l.Closing || t.Spec.NoPreempt || l.Milli() == 0 {
 		return ""
 	}
 	if t.NonPreemptible() {
-		return ex.describeBooking(l)
+		return warning
 	}
 	if t.Loan == state.FloorLoan {
 		return "its GPU is borrowed from the models' floor: it is preempted when a request needs it"
@@ -314,7 +324,6 @@ func (ex *Explainer) DescribeBorrowing(t *state.Task) string {
 		return fmt.Sprintf("its GPU is borrowed from pool %s: it is preempted when that pool needs it",
 			ex.HostAt(l.Parts[0].Host).Pool)
 	}
-	warning := ex.describeBooking(l)
 	const forTenant = "its GPU is borrowed from another tenant's guaranteed quota: it may be preempted when that tenant needs it"
 	const forModels = "if the models lose a GPU"
 	if warning == "" && ex.placer.UsesOthersGuarantee(t, l.HeldParts(), 0) {
@@ -336,18 +345,6 @@ func (ex *Explainer) DescribeBorrowing(t *state.Task) string {
 func (ex *Explainer) borrowsParked(t *state.Task) bool {
 	mayReclaim := func(lender *state.Task) bool { return lender.MayReclaimFrom(t.CurrentLease) }
 	return state.AnyGPU(t.CurrentLease.HeldParts(), func(g int) bool { return slices.ContainsFunc(ex.leases.ParkedTasksByGPU[g], mayReclaim) })
-}
-
-// describeBooking warns of a booking that may begin while a lease still holds its GPUs.
-func (ex *Explainer) describeBooking(l *state.Lease) string {
-	holds := func(gpu int) bool { return slices.Contains(ex.LeasesOnGPU(gpu), l) }
-	for _, b := range ex.bookings.All() {
-		if b.Tenant != l.Tenant() && ex.Now < b.From && ex.LatestReleaseTime(l.OwningTask) > b.From && slices.ContainsFunc(b.GPUs, holds) {
-			return fmt.Sprintf("its GPU is borrowed until another tenant's booking begins: it is preempted if it still runs at %s",
-				b.From.Text())
-		}
-	}
-	return ""
 }
 
 // Viewer is the reader of a reason.

@@ -16,6 +16,8 @@ type NextGPU struct {
 	Guaranteed bool          // it is within the guaranteed quota, so it may preempt borrowers
 	Ahead      int           // queued tasks that would rank before it
 	Start      StartEstimate // if it had to wait for running tasks to end; without Late
+	EndsBy     work.Time     // none is available, but it would start now with a time limit that ends by then
+	Kinds      []string      // the only GPU models that it would get; empty for any
 }
 
 // AheadOfNewTask counts the queued tasks that would rank before t if it were submitted now.

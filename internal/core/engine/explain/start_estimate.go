@@ -58,6 +58,8 @@ type StartEstimate struct {
 	AtLatest work.Time
 	// MaybeSooner says that a task of unknown length holds GPUs of the pool, and could end before Likely.
 	MaybeSooner bool
+	// QuotaRoom is when a task that waits for its tenant's limit fits under it; see addQuotaRoom.
+	QuotaRoom work.Time
 }
 
 // MaxEstimates is how many tasks at the head of a queue get an estimate.
@@ -89,6 +91,7 @@ func (es *Estimator) EstimateStarts(poolName string) map[work.TaskID]StartEstima
 	}
 	es.addPreemptions(out, likely.queue)
 	es.addPodObstacles(out, likely.queue)
+	es.addQuotaRoom(out, likely.queue)
 	return out
 }
 

@@ -156,6 +156,7 @@ func setExpectedStart(t *apitype.Task, at engine.StartEstimate) {
 	if t.ExpectedStart != nil {
 		t.ExpectedStartLate = knownTime(at.Late)
 	}
+	t.QuotaRoomAt = knownTime(at.QuotaRoom)
 	start := cmp.Or(t.StartBy, t.ExpectedStart)
 	t.ExpiresFirst = start != nil && t.WaitsUntil != nil && start.After(*t.WaitsUntil)
 }

@@ -54,8 +54,12 @@ func (st *State) stateToAPI(states engine.GPUStates, n int, scope Scope) (string
 		out.For, out.Text = "reserve", "inference and interactive tasks"
 	case claim.Task == nil: // Every user may list the bookings.
 		out.For, out.Text = "booking", "a booking of "+claim.BookedBy
+		if claim.ForMaintenance {
+			out.Text = "maintenance"
+		}
 		if claim.From != 0 {
 			out.Text += " from " + claim.From.Text()
+			out.From = OptionalTime(claim.From)
 		}
 	case claim.Task.IsParked():
 		out.For, out.Text = "parked", st.describeParked(claim.Task, scope)

@@ -172,7 +172,7 @@ func (st *State) holdingToAPI(o work.Owner, s work.Slice, scope Scope) apitype.H
 			out.Tenant = t.Tenant()
 		}
 		if t != nil && scope.WholeQueue {
-			return withTimes(out, t)
+			return st.withTimes(out, t)
 		}
 		return out
 	}
@@ -184,17 +184,25 @@ func (st *State) holdingToAPI(o work.Owner, s work.Slice, scope Scope) apitype.H
 		dev = deviceName(p, slices.IndexFunc(p.Slices, func(x work.Slice) bool { return x.GPU == s.GPU && x.Start == s.Start }))
 	}
 	out := apitype.Holding{Task: uint64(t.ID), Tenant: t.Tenant(), Name: t.Spec.Name, Phase: phase, Slice: st.sliceToAPI(o, s, dev)}
-	return withTimes(out, t)
+	return st.withTimes(out, t)
 }
 
-func withTimes(h apitype.Holding, t *engine.Task) apitype.Holding {
+func (st *State) withTimes(h apitype.Holding, t *engine.Task) apitype.Holding {
 	if t.IsRunning() {
 		h.Started, h.RunsUntil = OptionalTime(t.StartedAt), knownTime(t.RunDeadline())
+		h.Interruption = st.interruptionOf(t)
 		if t.Utilisation.Kind == elastic.Idle {
 			h.IdleSince = OptionalTime(utilisationSince(t))
 		}
 	}
 	return h
+}
+
+func (st *State) interruptionOf(t *engine.Task) *apitype.Interruption {
+	if b := st.InterruptingBooking(t); b != nil {
+		return &apitype.Interruption{At: b.From.Std(), Maintenance: b.All}
+	}
+	return nil
 }
 
 // healthOf is a GPU's health for users. Nothing is known of one whose host is lost, unless it was out of service before.

@@ -34,13 +34,25 @@ type foldedRow struct {
 	first *engine.Task
 	order int64 // Lower comes first.
 	count int
+
+	held, parked int
+}
+
+func (row *foldedRow) add(t *engine.Task) {
+	row.count++
+	if t.IsQueued() && t.OnHold {
+		row.held++
+	}
+	if t.IsParked() {
+		row.parked++
+	}
 }
 
 func (l *foldedList) add(t *engine.Task, order int64, fold bool) {
 	l.tasks++
 	if i, found := l.index[t.Array]; found {
 		row := &l.rows[i]
-		row.count++
+		row.add(t)
 		if order < row.order {
 			row.first, row.order = t, order
 		}
@@ -49,7 +61,9 @@ func (l *foldedList) add(t *engine.Task, order int64, fold bool) {
 	if fold && t.Array != 0 {
 		l.index[t.Array] = len(l.rows)
 	}
-	l.rows = append(l.rows, foldedRow{t, order, 1})
+	row := foldedRow{first: t, order: order}
+	row.add(t)
+	l.rows = append(l.rows, row)
 }
 
 // Overview lists the heads of the running, queued and ended tasks. It costs one pass over all retained tasks, and
@@ -67,7 +81,7 @@ func (r Reader) Overview(scope Scope, f OverviewFilter) apitype.TaskOverview {
 	for _, rows := range [][]apitype.TaskRow{out.Running.Rows, out.Queued.Rows} {
 		for i, row := range rows {
 			if !scope.Includes(row.Task.Tenant) {
-				rows[i] = apitype.TaskRow{Task: redacted(row.Task), Count: row.Count}
+				rows[i] = apitype.TaskRow{Task: redacted(row.Task), Count: row.Count, Held: row.Held, Parked: row.Parked}
 			}
 		}
 	}
@@ -144,7 +158,8 @@ func (st *State) headOf(scope Scope, l *foldedList, limit int) apitype.TaskRows 
 		if array != 0 && progress[array] == nil {
 			progress[array] = st.arrayProgress(head[i])
 		}
-		out.Rows = append(out.Rows, apitype.TaskRow{Task: task, Count: l.rows[i].count, Progress: progress[array]})
+		row := l.rows[i]
+		out.Rows = append(out.Rows, apitype.TaskRow{Task: task, Count: row.count, Held: row.held, Parked: row.parked, Progress: progress[array]})
 	}
 	return out
 }
@@ -155,6 +170,7 @@ func (r Reader) NextGPU(pool, tenant string) apitype.NextGPU {
 	defer st.Unlock()
 	next := st.NextGPU(pool, tenant)
 	out := apitype.NextGPU{Pool: pool, Available: next.Available, Guaranteed: next.Guaranteed, Ahead: next.Ahead}
+	out.EndsBy, out.Kinds = OptionalTime(next.EndsBy), next.Kinds
 	if next.Blocked.Code != "" {
 		out.Blocked = new(reasonToAPI(next.Blocked))
 	}

@@ -110,6 +110,7 @@ func (st *State) taskList(scope Scope, tasks []*engine.Task, isFirstPage bool) [
 	}
 	for i, t := range tasks {
 		out[i] = st.taskToAPI(t)
+		out[i].Interruption = st.interruptionOf(t)
 		switch {
 		case t.Eligible(): // It is queued, and waits only for resources or its turn.
 			out[i].Position = st.positionOf(t)
@@ -168,6 +169,7 @@ func redacted(t apitype.Task) apitype.Task {
 		ExpectedStart:     t.ExpectedStart,
 		ExpectedStartLate: t.ExpectedStartLate,
 		StartBy:           t.StartBy,
+		Interruption:      t.Interruption,
 		MayStartSooner:    t.MayStartSooner,
 		ExpiresFirst:      t.ExpiresFirst,
 		Array:             t.Array,

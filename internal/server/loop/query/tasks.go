@@ -181,7 +181,7 @@ func (st *State) taskWithReason(t *engine.Task, reader engine.Viewer) apitype.Ta
 	if t.IsQueued() || t.IsParked() && t.WakeRequested {
 		out.Reason = reasonToAPI(st.ReasonFor(t, reader))
 	}
-	out.Borrowed = st.DescribeBorrowing(t)
+	out.Borrowed, out.Interruption = st.DescribeBorrowing(t), st.interruptionOf(t)
 	return out
 }
 
