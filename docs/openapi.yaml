@@ -1406,6 +1406,9 @@ components:
         download:
           $ref: "#/components/schemas/DownloadProgress"
           description: Present while the server downloads its source
+        failing:
+          description: It is not awake, because its last start or the preparation of its files has failed
+          type: boolean
         fit:
           $ref: "#/components/schemas/ModelFit"
           description: Expected memory needs of the model, and which models can share a GPU with it. Returned only to operators and admins, and not in lists
@@ -1558,11 +1561,15 @@ components:
             $ref: "#/components/schemas/RequestSummary"
           description: Of each model's and selector's listed requests, whatever their age
           type: object
+        matching:
+          description: Requests that match the filters, also those that are not listed
+          format: int64
+          type: integer
         now:
           format: date-time
           type: string
         requests:
-          description: Recent requests, up to 50 per model, newest first; a tenant sees only its own
+          description: Recent requests, up to 50 per model and selector and 50 refusals, newest first; a tenant sees only its own
           items:
             $ref: "#/components/schemas/ModelRequest"
           type:
@@ -1577,8 +1584,13 @@ components:
         total:
           $ref: "#/components/schemas/RequestSummary"
           description: Of all requests that ended in the period, also those that are not listed
+        unsearched:
+          description: Which requests the filters were not applied to
+          type: string
       required:
         - now
+        - matching
+        - unsearched
         - total
       type: object
     ModelCache:
@@ -2029,6 +2041,12 @@ components:
             - proven
             - failed
           type: string
+        use:
+          description: "serving: it has worked, and answers the model's requests. next: new engines get it, but it has not worked yet"
+          enum:
+            - serving
+            - next
+          type: string
       required:
         - number
         - state
@@ -2216,6 +2234,13 @@ components:
             $ref: "#/components/schemas/RemoteUsage"
           description: What remote models answered, by the went_out of the request log
           type: object
+        why_out:
+          description: The same as went_out, with its reasons in words
+          items:
+            $ref: "#/components/schemas/RemoteReason"
+          type:
+            - array
+            - "null"
       required:
         - days
         - hours
@@ -2279,6 +2304,9 @@ components:
           type:
             - array
             - "null"
+        split:
+          description: Its model got it by a share of the selector's split
+          type: boolean
         start_s:
           description: Seconds that it waited for its engine's cold start
           format: double
@@ -2316,6 +2344,9 @@ components:
             - cold
             - full
             - failing
+          type: string
+        why_target:
+          description: Why its selector did not simply use the first target, in words; not in the log
           type: string
       required:
         - at
@@ -2455,6 +2486,13 @@ components:
           description: A code; docs/selectors.md lists them
           examples:
             - slow
+          type: string
+        state:
+          description: "For the reasons slow and queued: what the target was then"
+          enum:
+            - busy
+            - asleep
+            - cold
           type: string
       required:
         - model
@@ -2921,6 +2959,12 @@ components:
     ModelUpdate:
       additionalProperties: false
       properties:
+        expected:
+          additionalProperties: {}
+          description: The values that the caller saw in the model's definition, by JSON key; null for a default. If one has changed since, and not to its new value, the answer is 409 and nothing changes
+          type:
+            - object
+            - "null"
         fields:
           description: JSON keys of the fields to change. One that spec leaves out returns to its default
           examples:
@@ -3545,6 +3589,10 @@ components:
           examples:
             - conflict
           type: string
+        current:
+          additionalProperties: {}
+          description: The present values of the fields that differ from those in the request's expected
+          type: object
         detail:
           description: Human-readable explanation, with the next step
           type: string
@@ -3685,6 +3733,28 @@ components:
           type: array
       required:
         - items
+      type: object
+    RemoteReason:
+      additionalProperties: false
+      properties:
+        completion_tokens:
+          format: int64
+          type: integer
+        prompt_tokens:
+          format: int64
+          type: integer
+        requests:
+          format: int64
+          type: integer
+        why:
+          examples:
+            - while a better model was full
+          type: string
+      required:
+        - why
+        - requests
+        - prompt_tokens
+        - completion_tokens
       type: object
     RemoteUsage:
       additionalProperties: false
@@ -4655,6 +4725,9 @@ components:
         model:
           description: As the selector names it
           type: string
+        remote:
+          description: It is a remote model, so its prompts leave this server
+          type: boolean
         requests:
           description: Requests that ended with this target
           format: int64
@@ -4665,6 +4738,11 @@ components:
             type: integer
           description: Requests that another target got instead, by reason
           type: object
+        why_skipped:
+          description: The same in words
+          examples:
+            - 2 when it had failed recently
+          type: string
       required:
         - model
         - requests
@@ -7240,13 +7318,37 @@ paths:
             maximum: 60
             minimum: 1
             type: integer
-        - description: List only the requests that were slow or failed
+        - description: List only the requests that were slow, failed or were refused
           explode: false
           in: query
           name: only_bad
           schema:
-            description: List only the requests that were slow or failed
+            description: List only the requests that were slow, failed or were refused
             type: boolean
+        - description: List only the requests for this model, selector or alias
+          explode: false
+          in: query
+          name: model
+          schema:
+            description: List only the requests for this model, selector or alias
+            maxLength: 256
+            type: string
+        - description: List only the requests with all these words in the names or aliases of their model and selector
+          explode: false
+          in: query
+          name: search
+          schema:
+            description: List only the requests with all these words in the names or aliases of their model and selector
+            maxLength: 1024
+            type: string
+        - description: List only the requests with this X-Request-Id
+          explode: false
+          in: query
+          name: id
+          schema:
+            description: List only the requests with this X-Request-Id
+            maxLength: 256
+            type: string
       responses:
         "200":
           content:
@@ -7447,6 +7549,14 @@ paths:
           schema:
             description: Only check the model
             type: boolean
+        - description: If false, the answer is 409 if a model has this name
+          explode: false
+          in: query
+          name: replace
+          schema:
+            default: true
+            description: If false, the answer is 409 if a model has this name
+            type: boolean
       requestBody:
         content:
           application/json:
@@ -7573,6 +7683,14 @@ paths:
           required: true
           schema:
             description: Name or alias of the model; a slash in it is written %2F, and the names . and .. follow %20
+            maxLength: 256
+            type: string
+        - description: Only the lines that have each of these words, in any case. The whole log is searched, and tail counts matches. Not with follow
+          explode: false
+          in: query
+          name: search
+          schema:
+            description: Only the lines that have each of these words, in any case. The whole log is searched, and tail counts matches. Not with follow
             maxLength: 256
             type: string
         - description: Keep sending new output, also of engines that start later
@@ -7731,6 +7849,16 @@ paths:
           name: to
           schema:
             description: "Number of the revision; default: revert the last change, also of a setting that applies at once"
+            format: int64
+            maximum: 9007199254740992
+            minimum: 0
+            type: integer
+        - description: Number of the latest revision that the caller saw. If there is a later one, the answer is 409
+          explode: false
+          in: query
+          name: latest
+          schema:
+            description: Number of the latest revision that the caller saw. If there is a later one, the answer is 409
             format: int64
             maximum: 9007199254740992
             minimum: 0
@@ -8995,6 +9123,14 @@ paths:
             maximum: 9007199254740992
             minimum: 1
             type: integer
+        - description: Only the lines that have each of these words, in any case. The whole log is searched, and tail counts matches. Not with follow
+          explode: false
+          in: query
+          name: search
+          schema:
+            description: Only the lines that have each of these words, in any case. The whole log is searched, and tail counts matches. Not with follow
+            maxLength: 256
+            type: string
         - description: Index of the gang member
           explode: false
           in: query

@@ -80,6 +80,7 @@ type Model struct {
 	State   string       `json:"state" enum:"awake,asleep,cold" doc:"awake: serving. asleep: in host memory. cold: an engine has to start first"`
 	Reason  string       `json:"reason,omitempty" doc:"Why it is not awake, unless it simply has no requests; or why it runs partly on the CPU"`
 	Stage   string       `json:"stage,omitempty" enum:"preparing_files,waiting_for_gpus,making_room,starting,waking,reloading_weights" doc:"How far it is on its way to being awake; absent if it is not on its way, or something is wrong"`
+	Failing bool         `json:"failing,omitempty" doc:"It is not awake, because its last start or the preparation of its files has failed"`
 	Copies  []ModelCopy  `json:"copies" nullable:"false" doc:"Its replicas"`
 	Waiting int          `json:"waiting" doc:"Requests that wait for an engine"`
 	Running int          `json:"running" doc:"Requests in flight"`
@@ -158,6 +159,8 @@ type ModelCache struct {
 type ModelUpdate struct {
 	Fields []string  `json:"fields" maxItems:"100" doc:"JSON keys of the fields to change. One that spec leaves out returns to its default" example:"[\"parallel\"]"`
 	Spec   ModelSpec `json:"spec" doc:"The new values"`
+
+	Expected Expected `json:"expected,omitempty" doc:"The values that the caller saw in the model's definition, by JSON key; null for a default. If one has changed since, and not to its new value, the answer is 409 and nothing changes"`
 }
 
 // ModelCopy is a replica of a model. During a transition, Changes is the target state: a replica that is waking has

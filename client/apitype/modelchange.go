@@ -44,11 +44,18 @@ type ModelHistoryEntry struct {
 	Cause   string    `json:"cause,omitempty" example:"undo to 3"`
 	State   string    `json:"state" enum:"untried,started,proven,failed" doc:"started: an engine passed its health check. proven: one answered an inference"`
 	Serving bool      `json:"serving,omitempty" doc:"New engines get this revision, and it has not failed"`
+	Use     string    `json:"use,omitempty" enum:"serving,next" doc:"serving: it has worked, and answers the model's requests. next: new engines get it, but it has not worked yet"`
 	Failure string    `json:"failure,omitempty"`
 	Changed []string  `json:"changed,omitempty" doc:"The fields and files in which it differs from the entry before it"`
 	Commit  string    `json:"commit,omitempty" doc:"The commit of its source on the hub"`
 	Spec    ModelSpec `json:"spec" doc:"What its owner said"`
 }
+
+// The values of ModelHistoryEntry.Use.
+const (
+	UseServing = "serving"
+	UseNext    = "next"
+)
 
 // ModelExport holds the models as a configuration file would define them.
 type ModelExport struct {

@@ -30,12 +30,15 @@ type ModelRequest struct {
 
 	Selector string     `json:"selector,omitempty" doc:"The selector that the request named; model is then the one that it ended with"`
 	Skipped  ModelSkips `json:"skipped,omitempty" doc:"The selector's targets that were passed over or failed it"`
+	Split    bool       `json:"split,omitempty" doc:"Its model got it by a share of the selector's split"`
 
 	WentOut string `json:"went_out,omitempty" enum:"requested,cold,full,failing" doc:"Why a remote model got it: as requested, or because a selector's better target was cold, full or failing"`
 
 	TenantCreated time.Time `json:"tenant_created,omitzero" doc:"When its tenant was created, which tells that from a removed one of the same name"`
 
 	Removed bool `json:"removed,omitempty" doc:"Its model has been removed since, although another may have its name; not in the log"`
+
+	WhyTarget string `json:"why_target,omitempty" doc:"Why its selector did not simply use the first target, in words; not in the log"`
 }
 
 // ModelSpan is a time that an engine spent in one state.
@@ -55,7 +58,10 @@ type ModelSpan struct {
 type ModelActivity struct {
 	Now      time.Time      `json:"now"`
 	Spans    []ModelSpan    `json:"spans,omitempty"`
-	Requests []ModelRequest `json:"requests,omitempty" doc:"Recent requests, up to 50 per model, newest first; a tenant sees only its own"`
+	Requests []ModelRequest `json:"requests,omitempty" doc:"Recent requests, up to 50 per model and selector and 50 refusals, newest first; a tenant sees only its own"`
+
+	Matching   int    `json:"matching" doc:"Requests that match the filters, also those that are not listed"`
+	Unsearched string `json:"unsearched" doc:"Which requests the filters were not applied to"`
 
 	GPUs []ModelGPUCount `json:"gpus,omitempty" doc:"Changes of the GPUs needed and held, for up to 24 hours, oldest first"`
 
@@ -109,4 +115,6 @@ type ModelReport struct {
 	ModelSavings
 	GoodShare *float64       `json:"good_share,omitempty" doc:"SLO attainment (good divided by judged), from 0 to 1; absent if no request was evaluated"`
 	Days      []ModelSavings `json:"days" nullable:"false"`
+
+	WhyOut []RemoteReason `json:"why_out,omitempty" doc:"The same as went_out, with its reasons in words"`
 }

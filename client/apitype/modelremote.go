@@ -7,6 +7,8 @@ import (
 	"net/url"
 	"slices"
 	"strings"
+
+	"github.com/gpupool/gpupool/internal/core/work"
 )
 
 // AllTenants opens a model to every tenant if it is in ModelSpec.Tenants.
@@ -61,12 +63,12 @@ func (s ModelSpec) checkRemote() error {
 	case len(others) > 0:
 		return fmt.Errorf("a remote model has no engine here, so leave out %s", strings.Join(others, ", "))
 	case badURL != nil:
-		return badURL
+		return work.Invalidf("%s", badURL).In("url")
 	case len(s.Secrets) > 1:
 		return fmt.Errorf("expected one secret with the remote's key, got %d: name one", len(s.Secrets))
 	case len(s.Tenants) == 0:
-		return errors.New("a remote model must say whose prompts may leave, and who shares its bill: " +
-			"give --for with their tenants (tenants: in the file), or '*' for all")
+		return work.Invalidf("a remote model must say whose prompts may leave, and who shares its bill: " +
+			"give --for with their tenants (tenants: in the file), or '*' for all").In("tenants")
 	}
 	_, badTimeout := s.Timeouts()
 	_, _, badSLO := s.Objectives()
@@ -91,4 +93,25 @@ type RemoteUsage struct {
 // Plus returns the sum of both counts.
 func (u RemoteUsage) Plus(x RemoteUsage) RemoteUsage {
 	return RemoteUsage{u.Requests + x.Requests, u.Prompt + x.Prompt, u.Answer + x.Answer}
+}
+
+// RemoteReason is what went out for one reason.
+type RemoteReason struct {
+	RemoteUsage
+	Why string `json:"why" example:"while a better model was full"`
+}
+
+// ExplainWentOut lists the reasons for which requests went out.
+func ExplainWentOut(wentOut map[string]RemoteUsage) (all []RemoteReason) {
+	for _, reason := range []struct{ code, text string }{
+		{OutRequested, "as their clients or selectors asked"},
+		{OutCold, "while a better model was not awake"},
+		{OutFull, "while a better model was full"},
+		{OutFailing, "while a better model was failing"},
+	} {
+		if u := wentOut[reason.code]; u.Requests > 0 {
+			all = append(all, RemoteReason{u, reason.text})
+		}
+	}
+	return all
 }

@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/gpupool/gpupool/internal/core/work"
 )
 
 // MaxTargets is how many models a selector may name, in Targets and Split together.
@@ -49,16 +51,16 @@ func (s ModelSpec) checkSelector() error {
 	case len(others) > 0:
 		return fmt.Errorf("a selector has no engine or parameters of its own, so set %s on its targets", strings.Join(others, ", "))
 	case len(all) > MaxTargets:
-		return fmt.Errorf("expected at most %d models in targets and split together, got %d: leave some out", MaxTargets, len(all))
+		return work.Invalidf("expected at most %d models in targets and split together, got %d: leave some out", MaxTargets, len(all)).In("targets")
 	}
 	for i, name := range all {
 		switch {
 		case name == "":
-			return errors.New("expected the name of a model as a target, got an empty one")
+			return work.Invalidf("expected the name of a model as a target, got an empty one").In("targets")
 		case name == s.Name || slices.Contains(s.Aliases, name):
-			return fmt.Errorf("%q names the selector itself, and a selector cannot be a target: name a model that has an engine", name)
+			return work.Invalidf("%q names the selector itself, and a selector cannot be a target: name a model that has an engine", name).In("targets")
 		case slices.Contains(all[:i], name):
-			return fmt.Errorf("the target %q is named twice: name it once", name)
+			return work.Invalidf("the target %q is named twice: name it once", name).In("targets")
 		}
 	}
 	_, badPatience := s.ParsePatience()
@@ -70,37 +72,12 @@ func (s ModelSpec) checkSplit() error {
 	for _, name := range slices.Sorted(maps.Keys(s.Split)) {
 		share := s.Split[name]
 		if share < 0 || share > 100 {
-			return fmt.Errorf("expected a share of 0 to 100 percent for %q in the split, got %d: give one in that range", name, share)
+			return work.Invalidf("expected a share of 0 to 100 percent for %q in the split, got %d: give one in that range", name, share).In("split")
 		}
 		sum += share
 	}
 	if sum > 100 {
-		return fmt.Errorf("expected the split's shares to add up to at most 100 percent, got %d: lower them; the targets get the rest", sum)
+		return work.Invalidf("expected the split's shares to add up to at most 100 percent, got %d: lower them; the targets get the rest", sum).In("split")
 	}
 	return nil
-}
-
-// TargetCount counts the requests that a selector has given to one of its targets, and those that went past it.
-type TargetCount struct {
-	Model    string           `json:"model" doc:"As the selector names it"`
-	Requests int64            `json:"requests" doc:"Requests that ended with this target"`
-	Skips    map[string]int64 `json:"skips,omitempty" doc:"Requests that another target got instead, by reason"`
-}
-
-// ModelSkip says why one of a selector's targets did not answer a request.
-type ModelSkip struct {
-	Model  string `json:"model" doc:"As the selector names it"`
-	Reason string `json:"reason" doc:"A code; docs/selectors.md lists them" example:"slow"`
-}
-
-// ModelSkips lists the skips of one request.
-type ModelSkips []ModelSkip
-
-// String returns text such as "new: failing, big: slow".
-func (all ModelSkips) String() string {
-	parts := make([]string, len(all))
-	for i, s := range all {
-		parts[i] = s.Model + ": " + s.Reason
-	}
-	return strings.Join(parts, ", ")
 }

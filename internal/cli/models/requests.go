@@ -140,6 +140,9 @@ func (a *app) showRequestsWithID(matches iter.Seq2[apitype.ModelRequest, error],
 		if len(r.Skipped) > 0 {
 			notes = append(notes, []string{arrival(r), "skipped", r.Skipped.String()})
 		}
+		if why := r.ExplainTarget(); why != "" {
+			notes = append(notes, []string{arrival(r), "why", why})
+		}
 	}
 	if all == nil {
 		a.PrintErrf("no logged request has the ID %q; one that is still running, or whose key was not accepted, is not in this log\n", id)

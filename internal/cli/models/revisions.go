@@ -32,9 +32,10 @@ func (a *app) modelHistory() *cobra.Command {
 		Use:   "history NAME",
 		Args:  cobra.ExactArgs(1),
 		Short: "List a model's last ten revisions",
-		Long: `Lists a model's revisions, and marks the one that is served. A revision is untried until an engine
-has run it, started once one has passed its health check, proven once one has answered, and failed
-if it could not start or answer. -o yaml shows whole definitions.`,
+		Long: `Lists a model's revisions, and marks the one that serves and the one that comes next.
+A revision is untried until an engine has run it, started once one has passed its health check,
+proven once one has answered, and failed if it could not start or answer.
+-o yaml shows whole definitions.`,
 		RunE: cmdenv.Query(a.Env, func(ctx context.Context, api *client.Client, args []string) ([]apitype.ModelHistoryEntry, error) {
 			m, err := api.Model(ctx, args[0])
 			if err == nil && m.History == nil {
@@ -49,8 +50,8 @@ func showHistory(w io.Writer, all []apitype.ModelHistoryEntry, _ bool) {
 	var rows [][]string
 	for _, r := range all {
 		state, created := r.State, "–"
-		if r.Serving {
-			state += ", serving"
+		if r.Use != "" {
+			state += ", " + r.Use
 		}
 		if r.Spec.IsSelector() { // No engine will ever try it.
 			state = "serving"

@@ -53,17 +53,15 @@ func selectorRows(m apitype.Model) (rows [][]string) {
 	return rows
 }
 
-// choiceText returns text such as "40 requests, 3 skipped (2 failing, 1 slow)".
+// choiceText returns text such as "40 requests, 2 skipped (2 when it had failed recently)".
 func choiceText(c apitype.TargetCount) string {
 	var skipped int64
-	var reasons []string
-	for _, reason := range slices.Sorted(maps.Keys(c.Skips)) {
-		skipped += c.Skips[reason]
-		reasons = append(reasons, fmt.Sprint(c.Skips[reason], " ", reason))
+	for _, n := range c.Skips { // map order is irrelevant: a sum
+		skipped += n
 	}
 	text := fmt.Sprintf("%d requests, %d skipped", c.Requests, skipped)
 	if skipped > 0 {
-		text += " (" + strings.Join(reasons, ", ") + ")"
+		text += " (" + c.ExplainSkips() + ")"
 	}
 	return text
 }

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/models/phase"
 	"github.com/gpupool/gpupool/internal/models/resolve"
 	"github.com/gpupool/gpupool/internal/models/schedule"
 	"github.com/gpupool/gpupool/internal/models/schedule/event"
@@ -60,7 +61,14 @@ type Choice struct {
 	Target
 	IsFirst bool     // among the selector's targets that the tenant may use; a model of its split goes before that
 	Others  []string // that are left to try
-	Skipped []selector.Skip
+	Skipped []Skip
+	BySplit bool // it went before the targets, by its share
+}
+
+// Skip is a target that a request has gone past. State is that of apitype.ModelSkip.
+type Skip struct {
+	selector.Skip
+	State string
 }
 
 var (
@@ -182,12 +190,16 @@ func (t *Ticket) setTarget(name string, r selector.Request, skipped []selector.S
 		return false
 	}
 	others := slices.DeleteFunc(slices.Clone(r.Order), func(other string) bool { return other == name })
-	next := &Choice{Target: Target{name, m}, IsFirst: name == s.firstModel, Others: others, Skipped: skipped}
+	next := &Choice{Target: Target{name, m}, IsFirst: name == s.firstModel, Others: others}
+	next.BySplit = t.Choice() == nil && name == r.Order[0] && !next.IsFirst
+	for _, skip := range skipped {
+		next.Skipped = append(next.Skipped, Skip{skip, e.stateOfSkipped(skip)})
+	}
 	if before := t.Choice(); before != nil { // Each target is listed once, with its latest reason.
-		isOutdated := func(old selector.Skip) bool {
+		isOutdated := func(old Skip) bool {
 			return old.Target == name || slices.ContainsFunc(skipped, func(x selector.Skip) bool { return x.Target == old.Target })
 		}
-		next.Skipped = append(slices.DeleteFunc(slices.Clone(before.Skipped), isOutdated), skipped...)
+		next.Skipped = append(slices.DeleteFunc(slices.Clone(before.Skipped), isOutdated), next.Skipped...)
 	}
 	s.choice.Store(next)
 	s.failure, s.queuedAt = "", now
@@ -201,6 +213,20 @@ func (t *Ticket) setTarget(name string, r selector.Request, skipped []selector.S
 		e.wishes.Add(now, skipped, r.Patience)
 	}
 	return true
+}
+
+// stateOfSkipped says why a target was slow, and returns "" for any other skip.
+func (e *Endpoint) stateOfSkipped(skip selector.Skip) string {
+	m := e.Catalogue().FindTarget(skip.Target, "")
+	switch {
+	case skip.Reason != selector.Slow && skip.Reason != selector.Queued, m == nil, m.IsRemote():
+		return ""
+	case e.outlookOf(skip.Target).Awake:
+		return "busy"
+	case e.hasEngine(m.EngineName()):
+		return string(phase.Asleep)
+	}
+	return string(phase.Cold)
 }
 
 // isUnready reports whether a model can neither start nor use an engine that it already has.

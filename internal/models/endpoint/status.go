@@ -127,7 +127,9 @@ func (e *Endpoint) withState(m *resolve.Model, workers []*workerLink, s apitype.
 
 	// Report a failure if there is one: of a replica, of the workers of the model's class, of the model, or of its base
 	// model. Otherwise explain why requests are waiting, if any are.
-	s.Reason = cmp.Or(s.Reason, e.control.Shortage(class).Fault, e.failureByModel[m.Name], e.failureByModel[m.Base])
+	failure := cmp.Or(e.control.Shortage(class).Fault, e.failureByModel[m.Name], e.failureByModel[m.Base])
+	s.Failing = failure != "" || slices.ContainsFunc(s.Copies, func(c apitype.ModelCopy) bool { return c.Why != "" })
+	s.Reason = cmp.Or(s.Reason, failure)
 	s.Reason = cmp.Or(e.whyShutOut(m, ""), s.Reason)
 	if jobs := e.Scheduler.JobsInTheWay(m.EngineName()); jobs.Blocked {
 		s.JobsInTheWay = "it has no GPU, because " + jobs.String()

@@ -25,6 +25,7 @@ type Error struct {
 
 	fromEngine  bool
 	mayBeBilled bool   // by a remote, so no other remote gets the request
+	wasRemoved  bool   // the model, after it had accepted the request
 	cause       string // see logCause
 }
 
@@ -63,7 +64,7 @@ func (e *Error) typeIn(d dialect) string {
 // isServerFault reports whether the error is a failure or a lack of capacity, rather than the client's mistake or a
 // fault of the host that has its media.
 func (e *Error) isServerFault() bool {
-	return e.Status >= http.StatusInternalServerError && e.Code != codeMediaHost ||
+	return e.wasRemoved || e.Status >= http.StatusInternalServerError && e.Code != codeMediaHost ||
 		e.Status == http.StatusTooManyRequests && (e.Code != codeAllowance || e.fromEngine)
 }
 

@@ -224,6 +224,7 @@ func (x *exchange) awaitEngine(ctx context.Context, wait func(context.Context) (
 // publicRefusal returns the scheduler's error as the caller may see it.
 func (x *exchange) publicRefusal(err error) *Error {
 	refusal := *asError(err)
+	refusal.wasRemoved = refusal.Code == string(work.CodeNotFound)
 	if refusal.Status == http.StatusServiceUnavailable && !x.caller.AllModels { // It may quote other tenants' prompts.
 		refusal.Message = fmt.Sprintf("model %[1]s is unavailable: retry later; an operator sees why with gpupool models show %[1]s", x.model.Name)
 	}

@@ -22,6 +22,7 @@ type Usage struct {
 	// These are set if the request named a selector. Target is that selector's name for Model.
 	Selector, Target string
 	Skipped          apitype.ModelSkips
+	Split            bool // see apitype.ModelRequest
 
 	WentOut string // see apitype.ModelRequest
 

@@ -7,6 +7,7 @@ import (
 	"net/http"
 	"strings"
 
+	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/engine"
 )
 
@@ -23,7 +24,7 @@ func (r *Remote) Check(ctx context.Context) (Facts, error) {
 	case f.all == nil:
 		return f, r.checkRoutes(ctx)
 	case f.Listed.ID == "":
-		return f, fmt.Errorf("the remote has no model %q: give --upstream-name one that it lists (%s)", f.Name, describeNames(f.all))
+		return f, work.Invalidf("the remote has no model %q: give --upstream-name one that it lists (%s)", f.Name, describeNames(f.all)).In("upstream_name")
 	}
 	key, err := r.readKey()
 	if err != nil {
@@ -80,3 +81,11 @@ func describeNames(all []string) string {
 	}
 	return strings.Trim(fmt.Sprintf("%.1000q", all), "[]")
 }
+
+const (
+	keyRefused    = "the remote refuses this server's key"
+	keyUnreadable = "the remote's key cannot be read"
+)
+
+// IsAboutKey reports whether another key might cure the error.
+func (e *Error) IsAboutKey() bool { return e.Summary == keyRefused || e.Summary == keyUnreadable }

@@ -77,7 +77,7 @@ func (r *Remote) readKey() (string, error) {
 		err = fmt.Errorf("expected the secret %s to hold one line of ASCII: set it to the key alone", r.spec.Secrets[0])
 	}
 	if err != nil {
-		return "", &Error{Summary: "the remote's key cannot be read", Detail: err.Error()}
+		return "", &Error{Summary: keyUnreadable, Detail: err.Error()}
 	}
 	r.key.Store(&cachedKey{key, time.Now()})
 	return key, nil

@@ -174,7 +174,7 @@ func refusal(status int) string {
 	case status < http.StatusBadRequest:
 		return "the remote redirects, which is never followed"
 	case status == http.StatusUnauthorized, status == http.StatusForbidden:
-		return "the remote refuses this server's key"
+		return keyRefused
 	case status == http.StatusPaymentRequired:
 		return "the remote asks for payment"
 	case status == http.StatusProxyAuthRequired:

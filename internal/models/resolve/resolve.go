@@ -5,6 +5,7 @@ package resolve
 
 import (
 	"cmp"
+	"errors"
 
 	"github.com/gpupool/gpupool/internal/core/gpu"
 	"github.com/gpupool/gpupool/internal/core/work"
@@ -176,7 +177,11 @@ func (rm *Model) applySettings(facts Facts) {
 	l.Probe = protocol.Probe{Model: rm.UpstreamName, Unproven: rm.Unproven, OnTrial: x.OnTrial}
 }
 
-// Invalid returns the error of a model's definition.
+// Invalid returns the error of a model's definition, with the field that its cause names.
 func Invalid(name string, cause error) *work.Error {
-	return work.Invalidf("model %s: %s", name, cause)
+	err := work.Invalidf("model %s: %s", name, cause)
+	if inner, ok := errors.AsType[*work.Error](cause); ok {
+		err.Field = inner.Field
+	}
+	return err
 }

@@ -3,6 +3,7 @@ package api
 import (
 	"cmp"
 	"context"
+	"io"
 
 	"github.com/danielgtaylor/huma/v2"
 
@@ -142,10 +143,18 @@ func (s *modelAPI) runningRequests(ctx context.Context, in *ModelPath) (*respons
 
 func (s *modelAPI) modelLogs(ctx context.Context, in *struct {
 	ModelPath
+	SearchQuery
 	Follow bool `query:"follow" doc:"Keep sending new output, also of engines that start later"`
 	Tail   int  `query:"tail" minimum:"-1" doc:"Only the last lines; 0 means all, and -1 none"`
 }) (*huma.StreamResponse, error) {
-	write, cut, err := s.Models.Logs(ctx, in.Model, in.Tail, in.Follow)
+	tail := in.Tail
+	if in.Search != "" {
+		if in.Follow {
+			return nil, work.Invalidf("expected search or follow, got both: leave one out").In("search")
+		}
+		tail = 0
+	}
+	write, cut, err := s.Models.Logs(ctx, in.Model, tail, in.Follow)
 	if err != nil {
 		return nil, err
 	}
@@ -153,6 +162,9 @@ func (s *modelAPI) modelLogs(ctx context.Context, in *struct {
 		streamCtx, cancel := context.WithCancel(ctx)
 		defer cancel()
 		go s.cancelOnRevoke(streamCtx, cancel, callerFrom(ctx))
+		if in.Search != "" {
+			return searchLog(w, in.Search, in.Tail, func(w io.Writer) error { return write(streamCtx, w) })
+		}
 		return write(streamCtx, w)
 	}), cut), nil
 }
@@ -160,9 +172,11 @@ func (s *modelAPI) modelLogs(ctx context.Context, in *struct {
 func (s *modelAPI) undoModel(ctx context.Context, in *struct {
 	ModelPath
 	To int `query:"to" minimum:"0" doc:"Number of the revision; default: revert the last change, also of a setting that applies at once"`
+
+	Latest int `query:"latest" minimum:"0" doc:"Number of the latest revision that the caller saw. If there is a later one, the answer is 409"`
 }) (*response[apitype.Model], error) {
 	return s.reviseModel(ctx, &in.ModelPath, func(name string, allow func(apitype.ModelSpec) error) error {
-		return s.Models.Undo(ctx, name, in.To, callerFrom(ctx).User, allow)
+		return s.Models.UndoFrom(ctx, name, in.Latest, in.To, callerFrom(ctx).User, allow)
 	})
 }
 

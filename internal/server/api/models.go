@@ -15,6 +15,7 @@ import (
 	"github.com/gpupool/gpupool/internal/models/openai"
 	"github.com/gpupool/gpupool/internal/server/audit"
 	"github.com/gpupool/gpupool/internal/server/modelhistory"
+	"github.com/gpupool/gpupool/internal/server/serving"
 	"github.com/gpupool/gpupool/internal/server/tokentotals"
 )
 
@@ -109,7 +110,7 @@ func (s *modelAPI) forCaller(ctx context.Context, all []apitype.Model) []apitype
 		if c.Role == work.RoleInference { // An inference key may be shared outside the tenant.
 			model.Usage = nil
 			model.RunsAs = ""
-			model.Reason, model.Stage, model.Download = "", "", nil
+			model.Reason, model.Stage, model.Download, model.Failing = "", "", nil, false
 			model.Copies = []apitype.ModelCopy{} // its replicas
 			model.Cache = nil
 			model.Choices = nil
@@ -225,11 +226,17 @@ func (s *modelAPI) modelRequests(ctx context.Context, in *struct {
 }
 
 func (s *modelAPI) modelActivity(ctx context.Context, in *struct {
-	Minutes int  `query:"minutes" minimum:"1" maximum:"60" default:"5" doc:"Length of the timeline, and period of the summaries"`
-	OnlyBad bool `query:"only_bad" doc:"List only the requests that were slow or failed"`
+	Minutes int    `query:"minutes" minimum:"1" maximum:"60" default:"5" doc:"Length of the timeline, and period of the summaries"`
+	OnlyBad bool   `query:"only_bad" doc:"List only the requests that were slow, failed or were refused"`
+	Model   string `query:"model" maxLength:"256" doc:"List only the requests for this model, selector or alias"`
+	Search  string `query:"search" maxLength:"1024" doc:"List only the requests with all these words in the names or aliases of their model and selector"`
+	ID      string `query:"id" maxLength:"256" doc:"List only the requests with this X-Request-Id"`
 }) (*response[apitype.ModelActivity], error) {
 	c := callerFrom(ctx)
-	q := modelhistory.Query{Period: time.Duration(in.Minutes) * time.Minute, Tenant: c.Tenant, Tenancy: s.tenancyOf(c), OnlyBad: in.OnlyBad}
+	q := modelhistory.Query{
+		Period: time.Duration(in.Minutes) * time.Minute, Tenant: c.Tenant, Tenancy: s.tenancyOf(c),
+		OnlyBad: in.OnlyBad, Model: in.Model, Search: in.Search, ID: in.ID,
+	}
 	return respond(s.Models.Activity(q), nil)
 }
 
@@ -290,6 +297,7 @@ func (s *modelAPI) getModel(ctx context.Context, in *ModelPath) (*response[apity
 	if m.Spec != nil { // Only operators and admins see the spec.
 		m.Fit = s.Models.Fit(m.ID)
 		m.Definition, m.History = s.Models.Revisions(m.ID)
+		serving.MarkUses(&m)
 	}
 	if callerFrom(ctx).Role != work.RoleInference {
 		m.Transitions = s.Models.History.Transitions(m.ID, time.Unix(m.Created, 0), m.Spec != nil)
@@ -298,8 +306,9 @@ func (s *modelAPI) getModel(ctx context.Context, in *ModelPath) (*response[apity
 }
 
 func (s *modelAPI) putModel(ctx context.Context, in *struct {
-	DryRun bool `query:"dry_run" doc:"Only check the model"`
-	Body   apitype.ModelSpec
+	DryRun  bool `query:"dry_run" doc:"Only check the model"`
+	Replace bool `query:"replace" default:"true" doc:"If false, the answer is 409 if a model has this name"`
+	Body    apitype.ModelSpec
 }) (*response[apitype.Model], error) {
 	if in.Body.HasEngines() {
 		if err := s.CheckContainer(work.Container{Image: in.Body.Image}); err != nil {
@@ -317,7 +326,11 @@ func (s *modelAPI) putModel(ctx context.Context, in *struct {
 			Copies: []apitype.ModelCopy{},
 		}, s.Models.Check(ctx, in.Body, callerFrom(ctx).User))
 	}
-	return s.changeModel(ctx, in.Body.Name, func() error { return s.Models.Put(ctx, in.Body, callerFrom(ctx).User) })
+	put := s.Models.Create
+	if in.Replace {
+		put = s.Models.Put
+	}
+	return s.changeModel(ctx, in.Body.Name, func() error { return put(ctx, in.Body, callerFrom(ctx).User) })
 }
 
 // checkContainerRight refuses a model that starts a container to anyone but an admin.

@@ -17,35 +17,45 @@ type Query struct {
 	Tenant  string          // "" for all
 	Visible map[string]bool // has every present model, and says whether Tenant may use it
 	Tenancy audit.Tenancy   // of Tenant
-	OnlyBad bool            // list only the requests that were slow or failed; the summaries still count all
+
+	Aliases map[string][]string // of the models that Tenant may use
+
+	// These select the requests to list. The summaries of the period still count all.
+	OnlyBad bool   // slow, failed or refused
+	Model   string // a model or a selector
+	Search  string // words that must all be in the names of the request's model and selector, in any case
+	ID      string
+}
+
+func (q *Query) maySee(r *apitype.ModelRequest) bool {
+	return (q.Tenant == "" || q.Tenant == r.Tenant) && q.Tenancy.Owns(r.At, r.TenantCreated)
 }
 
 // Activity returns the spans of the last period, the summaries of its requests, and the latest requests of any time.
 func (h *History) Activity(q Query) apitype.ModelActivity {
 	h.mu.Lock()
 	a := apitype.ModelActivity{Now: time.Now(), GPUs: slices.Clone(h.gpuCounts), Spans: h.visibleSpans(q)}
-	recent, removals := h.recent, maps.Clone(h.removals) // A request is never overwritten, so these are read without the lock.
+	// A request is never overwritten, so these are read without the lock.
+	recent, refused, removals := h.recent, h.refused, maps.Clone(h.removals)
 	h.mu.Unlock()
 
 	from := a.Now.Add(-q.Period)
 	var total tally
-	listed, byModel, latest := map[string]int{}, tallies{}, tallies{}
-	for _, r := range slices.Backward(recent) {
-		if q.Tenant != "" && q.Tenant != r.Tenant || !q.Tenancy.Owns(r.At, r.TenantCreated) {
+	list, byModel := newListing(q, removals), tallies{}
+	for i := range slices.Backward(recent) {
+		r := &recent[i]
+		if !q.maySee(r) {
 			continue
 		}
-		r.Removed = removals[r.Model].covers(r.At)
-		if listed[r.Model] < recentPerModel && (!q.OnlyBad || isBad(r)) {
-			listed[r.Model]++
-			a.Requests = append(a.Requests, r)
-			latest.add(r, removals)
-		}
-		if !endOf(r).Before(from) {
-			total.add(r)
-			byModel.add(r, removals)
+		list.add(r)
+		if !endOf(*r).Before(from) {
+			total.add(*r)
+			byModel.add(*r, removals)
 		}
 	}
-	a.Total, a.ByModel, a.Latest = total.summary(), byModel.summaries(), latest.summaries()
+	list.addRefusals(refused)
+	a.Requests, a.Matching, a.Unsearched = list.requests, list.matching, h.unsearched(recent, refused)
+	a.Total, a.ByModel, a.Latest = total.summary(), byModel.summaries(), list.latest.summaries()
 	if len(recent) == maxRecent && endOf(recent[0]).After(from) {
 		a.Incomplete = fmt.Sprintf("only the last %s are covered, because the server keeps %d requests in memory", since(endOf(recent[0])), maxRecent)
 	} else if h.began.After(from) {

@@ -19,6 +19,7 @@ import (
 
 const (
 	maxRecent      = 10_000 // requests in memory
+	maxRefused     = 1000   // refusals in memory; they are kept apart, so that they push out no answered request
 	recentPerModel = 50     // in an Activity
 	maxRefusals    = 60     // that are logged for one key in a minute, so that a runaway script cannot flush the log
 )
@@ -37,6 +38,7 @@ type History struct {
 
 	mu          sync.Mutex
 	recent      []apitype.ModelRequest
+	refused     []apitype.ModelRequest
 	spans       map[string][]*span // by model, oldest first
 	openSpans   map[engineID]*span
 	phases      map[engineID]explainedPhase
@@ -105,15 +107,19 @@ func (h *History) Add(c openai.Caller, u openai.Usage, base string) {
 // AddRefusal logs a request that was turned away before it was queued.
 func (h *History) AddRefusal(c openai.Caller, u openai.Usage) {
 	now := time.Now()
+	r := entryOf(c, u, now)
 	h.mu.Lock()
 	if now.Sub(h.refusalsSince) >= time.Minute {
 		h.refusals, h.refusalsSince = map[string]int{}, now
 	}
 	h.refusals[c.Key]++
 	isLogged := h.refusals[c.Key] <= maxRefusals
+	if isLogged {
+		h.refused = appendBounded(h.refused, r, maxRefused)
+	}
 	h.mu.Unlock()
 	if isLogged {
-		h.Totals.Add(entryOf(c, u, now))
+		h.Totals.Add(r)
 	}
 }
 
@@ -137,6 +143,7 @@ func entryOf(c openai.Caller, u openai.Usage, now time.Time) apitype.ModelReques
 
 		Selector: u.Selector,
 		Skipped:  u.Skipped,
+		Split:    u.Split,
 		WentOut:  u.WentOut,
 	}
 	if u.Disconnected {

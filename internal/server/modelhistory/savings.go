@@ -241,5 +241,8 @@ func (h *History) Report(from, to string) (r *apitype.ModelReport) {
 	if r != nil && r.Judged > 0 {
 		r.GoodShare = new(float64(r.Good) / float64(r.Judged))
 	}
+	if r != nil {
+		r.WhyOut = apitype.ExplainWentOut(r.WentOut)
+	}
 	return r
 }

@@ -6,6 +6,7 @@ import (
 	"context"
 	"crypto/rand"
 	"fmt"
+	"maps"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -19,7 +20,21 @@ import (
 
 // Put adds a model, or replaces its definition. caller is nil unless it is a user of this machine.
 func (s *Serving) Put(ctx context.Context, spec apitype.ModelSpec, caller *work.User) error {
+	return s.change(ctx, spec.Name, catalog.CauseAdd, s.replaceWith(ctx, spec, caller))
+}
+
+// Create is Put, but replaces no model.
+func (s *Serving) Create(ctx context.Context, spec apitype.ModelSpec, caller *work.User) error {
 	return s.change(ctx, spec.Name, catalog.CauseAdd, func(old *catalog.Model) (catalog.Model, error) {
+		if old != nil {
+			return *old, work.Conflictf("a model named %s exists, and would be replaced: choose another name", spec.Name).In("name")
+		}
+		return s.replaceWith(ctx, spec, caller)(nil)
+	})
+}
+
+func (s *Serving) replaceWith(ctx context.Context, spec apitype.ModelSpec, caller *work.User) func(*catalog.Model) (catalog.Model, error) {
+	return func(old *catalog.Model) (catalog.Model, error) {
 		user, err := s.Machine.resolveUser(spec.User, caller)
 		def := newStored(spec, user, old)
 		def.ExpirePrepared()
@@ -33,7 +48,7 @@ func (s *Serving) Put(ctx context.Context, spec apitype.ModelSpec, caller *work.
 			return def, err
 		}
 		return s.admit(ctx, old, def, catalog.CauseAdd)
-	})
+	}
 }
 
 // Check returns the error that Put would, and changes nothing.
@@ -63,6 +78,10 @@ func (s *Serving) Update(ctx context.Context, name string, u apitype.ModelUpdate
 		return slices.ContainsFunc(fields, func(field string) bool { return slices.Contains(u.Fields, field) })
 	}
 	return s.change(ctx, name, catalog.CauseSet, func(old *catalog.Model) (def catalog.Model, err error) {
+		base := old.At(old.History.Base())
+		if err := checkExpected(u, base.ModelSpec); err != nil {
+			return def, err
+		}
 		if !slices.ContainsFunc(u.Fields, catalog.IsRevised) {
 			def = *old
 			if def.ModelSpec, err = u.Apply(old.ModelSpec); err == nil && beginsToNeedSalt(old, &def) {
@@ -70,7 +89,6 @@ func (s *Serving) Update(ctx context.Context, name string, u apitype.ModelUpdate
 			}
 			return def, err
 		}
-		base := old.At(old.History.Base())
 		if def, err = base.Updated(u); err != nil {
 			return def, err
 		}
@@ -108,6 +126,14 @@ func (s *Serving) Update(ctx context.Context, name string, u apitype.ModelUpdate
 	})
 }
 
+// checkExpected refuses an update if the definition is not what its caller saw. A field that already has its new value is no
+// conflict, so that an update can be sent again after a lost reply.
+func checkExpected(u apitype.ModelUpdate, present apitype.ModelSpec) error {
+	expected, pending := maps.Clone(u.Expected), present.Diff(u.Spec)
+	maps.DeleteFunc(expected, func(key string, _ any) bool { return slices.Contains(u.Fields, key) && !slices.Contains(pending, key) })
+	return expected.Check(present)
+}
+
 // checkActsAs keeps an operator from choosing what runs as another Unix user.
 func (s *Serving) checkActsAs(user, caller *work.User) (err error) {
 	if user != nil {
@@ -119,8 +145,23 @@ func (s *Serving) checkActsAs(user, caller *work.User) (err error) {
 // Undo reverts the last change of a model or, given a number, makes that revision the latest. allow may refuse its
 // definition.
 func (s *Serving) Undo(ctx context.Context, name string, number int, caller *work.User, allow func(apitype.ModelSpec) error) error {
+	return s.UndoFrom(ctx, name, 0, number, caller, allow)
+}
+
+// UndoFrom is Undo for a caller who saw a revision as the latest, and must not undo a later one. 0 stands for any.
+func (s *Serving) UndoFrom(ctx context.Context, name string, seen, number int, caller *work.User, allow func(apitype.ModelSpec) error) error {
+	checkSeen := func(old *catalog.Model) error {
+		if latest := old.History.Latest().Number; seen != 0 && seen != latest {
+			return work.Conflictf("model %s has changed meanwhile (its latest revision is now %d, not %d), so nothing was undone: "+
+				"look at its revisions again", name, latest, seen)
+		}
+		return nil
+	}
 	if number == 0 {
 		return s.change(ctx, name, catalog.CauseUndo, func(old *catalog.Model) (catalog.Model, error) {
+			if err := checkSeen(old); err != nil {
+				return *old, err
+			}
 			def, number, err := old.Undo()
 			if err == nil && number == 0 && beginsToNeedSalt(old, &def) {
 				err = s.resolver.checkRemote(ctx, &def)
@@ -133,7 +174,7 @@ func (s *Serving) Undo(ctx context.Context, name string, number int, caller *wor
 	}
 	return s.change(ctx, name, catalog.CauseUndo+strconv.Itoa(number), func(old *catalog.Model) (catalog.Model, error) {
 		target, err := old.History.Undo(number)
-		if err != nil {
+		if err := cmp.Or(checkSeen(old), err); err != nil {
 			return *old, err
 		}
 		return s.restore(ctx, old, old.At(target), number, caller, allow)

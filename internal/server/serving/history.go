@@ -61,9 +61,18 @@ func (s *Serving) sampleGPUs() modelhistory.Reading {
 	return r
 }
 
-// Activity returns the recent history that is visible to q.Tenant. It fills in q.Visible.
+// Activity returns the recent history that is visible to q.Tenant. It fills in q.Visible and q.Aliases.
 func (s *Serving) Activity(q modelhistory.Query) apitype.ModelActivity {
-	q.Visible = catalog.VisibleTo(q.Tenant, s.store.all())
+	all := s.store.all()
+	q.Visible, q.Aliases = catalog.VisibleTo(q.Tenant, all), map[string][]string{}
+	for i := range all {
+		if def := &all[i]; q.Visible[def.Name] {
+			q.Aliases[def.Name] = def.Aliases
+		}
+	}
+	if def := catalog.Owner(all, q.Model); def != nil && q.Visible[def.Name] {
+		q.Model = def.Name
+	}
 	return s.History.Activity(q)
 }
 

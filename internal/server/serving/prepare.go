@@ -19,6 +19,7 @@ import (
 	"github.com/gpupool/gpupool/internal/models/phase"
 	"github.com/gpupool/gpupool/internal/models/prepare"
 	"github.com/gpupool/gpupool/internal/models/resolve"
+	"github.com/gpupool/gpupool/internal/models/revision"
 	"github.com/gpupool/gpupool/internal/site/people"
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
@@ -58,6 +59,7 @@ type preparation struct {
 	progress string
 	download *apitype.DownloadProgress
 	failure  string // of the last attempt
+	revision int    // that cannot run without it, or 0
 	failures int
 	retryAt  time.Time
 	load     bool // the model is loaded afterwards
@@ -116,7 +118,7 @@ func (pr *preparer) describe(def *catalog.Model, m *apitype.Model) {
 	if p := pr.byModel[def.Name]; def.LacksCommand() || p != nil && def.Source != "" {
 		p = cmp.Or(p, &preparation{})
 		m.Reason, m.Loading = cmp.Or(p.failure, p.progress, preparing), m.Loading || p.load
-		m.Download = p.download
+		m.Download, m.Failing = p.download, p.failure != "" && m.State != string(phase.Awake)
 		if m.Stage = ""; p.failure == "" && m.State != string(phase.Awake) { // The revision before it may serve meanwhile.
 			m.Stage = apitype.StagePreparing
 		}
@@ -134,6 +136,15 @@ func (pr *preparer) outcome(def *catalog.Model) (isPending bool, failure string)
 		return true, p.failure
 	}
 	return def.LacksCommand(), ""
+}
+
+// keepFailure writes a failed preparation into the history, once a later revision has ended its retries.
+func (pr *preparer) keepFailure(def *catalog.Model) {
+	pr.mu.Lock()
+	defer pr.mu.Unlock()
+	if p := pr.byModel[def.Name]; p != nil && p.failure != "" && p.revision < def.History.Latest().Number {
+		def.History, _ = def.History.Mark(p.revision, revision.Failed, p.failure)
+	}
 }
 
 // needsPreparation reports whether a model has no result that is up to date. m is what is served for it.
@@ -242,6 +253,9 @@ func (pr *preparer) runPreparation(ctx context.Context, def catalog.Model, p *pr
 		pr.Log.Info("cannot prepare a model's files", "model", def.Name, "err", err)
 		p.failure, p.retryAt = "cannot prepare its files: "+err.Error(), time.Now().Add(pause)
 		p.failures++
+		if def.LacksCommand() {
+			p.revision = def.History.Latest().Number
+		}
 		time.AfterFunc(pause, pr.requestSync)
 	} else if p.load {
 		pr.load(def.Name)

@@ -103,6 +103,9 @@ func TestPreparation(t *testing.T) {
 	if m := set("image", apitype.ModelSpec{Image: "vllm:2"}); m.Image != "vllm:2" || pods.requests[1].Job.Commit != hubtest.Commit {
 		t.Errorf("a new image must keep the weights: %+v", pods.requests[1].Job)
 	}
+	if _, history := s.Revisions("m"); history[1].State != "failed" || !strings.Contains(history[1].Failure, "ImagePullBackOff") {
+		t.Errorf("after the next change, the revision with the bad image is %+v", history[1])
+	}
 	if set("source", apitype.ModelSpec{Source: "org/m"}); pods.requests[2].Job.Commit != "" {
 		t.Error("naming the source again must look up its branch")
 	}

@@ -1,6 +1,7 @@
 package serving
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -26,12 +27,16 @@ func (rs *resolver) checkRemote(ctx context.Context, def *catalog.Model) error {
 		rules.SaltsGeneration = rules.SaltsPooling
 	}
 	if err == nil && m.NeedsSalt() && !rules.SaltsGeneration {
-		err = errors.New(m.UnsaltedAdvice())
+		err = work.Invalidf("%s", m.UnsaltedAdvice()).In("tenants")
 	}
-	if err != nil {
-		return resolve.Invalid(def.Name, err)
+	if err == nil {
+		return nil
 	}
-	return nil
+	refusal := resolve.Invalid(def.Name, err)
+	if failure, ok := errors.AsType[*remote.Error](err); ok && failure.IsAboutKey() {
+		return refusal.In("secrets")
+	}
+	return refusal.In(cmp.Or(refusal.Field, "url"))
 }
 
 // beginsToNeedSalt reports whether a change of live fields needs checkRemote. No other may depend on the remote, which could be

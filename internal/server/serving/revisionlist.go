@@ -1,11 +1,13 @@
 package serving
 
 import (
+	"cmp"
 	"slices"
 	"time"
 
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/models/catalog"
+	"github.com/gpupool/gpupool/internal/models/phase"
 	"github.com/gpupool/gpupool/internal/models/revision"
 )
 
@@ -43,4 +45,34 @@ func (s *Serving) Revisions(name string) (base *apitype.ModelSpec, all []apitype
 	base = new(def.At(def.History.Base()).ModelSpec)
 	base.Command = append([]string{}, base.Command...)
 	return base, all
+}
+
+// MarkUses says which revision in a model's history serves, and which comes next. The history alone does not tell, because an
+// engine of the revision before answers only during a rollout, and the endpoint knows of a failure before that is stored.
+func MarkUses(m *apitype.Model) {
+	if len(m.History) == 0 {
+		return
+	}
+	latest, change := &m.History[len(m.History)-1], cmp.Or(m.Revision, &apitype.ModelRevision{})
+	hasFailed := latest.State == string(revision.Failed) || change.State == "failed"
+	switch {
+	case !hasFailed && (hasWorked(*latest) || latest.Spec.IsSelector()):
+		latest.Use = apitype.UseServing
+		return
+	case !hasFailed:
+		latest.Use = apitype.UseNext
+		if m.State == string(phase.Cold) {
+			return
+		}
+	}
+	for i := len(m.History) - 2; i >= 0; i-- {
+		if hasWorked(m.History[i]) {
+			m.History[i].Use = apitype.UseServing
+			return
+		}
+	}
+}
+
+func hasWorked(r apitype.ModelHistoryEntry) bool {
+	return r.State == string(revision.Started) || r.State == string(revision.Proven)
 }

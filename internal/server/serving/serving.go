@@ -170,6 +170,7 @@ func (s *Serving) connectParts() {
 		slots:   [2]chan struct{}{semaphore(), semaphore()},
 		byModel: map[string]*preparation{},
 	}
+	s.store.onSave = s.preparer.keepFailure
 	s.reloader = &reloader{Options: o, store: s.store, resolver: s.resolver, flushOutcomes: s.storeOutcomes, holdChanges: s.holdChanges}
 	s.reloader.problems.Store(&map[string]*problem{})
 }

@@ -23,6 +23,7 @@ type store struct {
 	keys     keyCipher
 	onDelete func(model string, tenants []string)
 	logEnds  func(ctx context.Context, model string) []catalog.LogOffset
+	onSave   func(def *catalog.Model) // may complete it
 
 	changeMu sync.Mutex // held for each read-modify-write of a model
 
@@ -104,6 +105,7 @@ func (st *store) save(ctx context.Context, def catalog.Model) error {
 		def.LogFrom = st.logEnds(ctx, def.Name)
 	}
 	def.Scopes = narrowedScopes(catalog.Find(st.all(), def.Name), &def)
+	st.onSave(&def)
 	b, err := catalog.Encode(def)
 	if err != nil {
 		return err

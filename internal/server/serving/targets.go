@@ -42,14 +42,14 @@ func checkTargets(old, def *catalog.Model, after []catalog.Model, models map[str
 		switch target := catalog.Owner(after, name); {
 		case target == nil:
 			return work.Invalidf("selector %s needs the target %q, and there is no model or alias of that name: "+
-				"add it first, or choose one from gpupool models", def.Name, name)
+				"add it first, or choose one from gpupool models", def.Name, name).In("targets")
 		case target.IsSelector():
 			return work.Invalidf("the target %s of selector %s is a selector too, and those cannot be nested: name its targets instead (%s)",
-				name, def.Name, strings.Join(target.Targets, ", "))
+				name, def.Name, strings.Join(target.Targets, ", ")).In("targets")
 		case poolingKind(target, models) != "":
 			return work.Invalidf("the target %s of selector %s is for %s, and the results of different models must not be mixed: "+
 				"give it an alias instead, or if it does generate text, run gpupool models set %s --kind chat",
-				name, def.Name, poolingKind(target, models), cmp.Or(target.Base, target.Name))
+				name, def.Name, poolingKind(target, models), cmp.Or(target.Base, target.Name)).In("targets")
 		}
 	}
 	return nil
@@ -172,7 +172,9 @@ func (s *Serving) describeSelectors(listed []apitype.Model, all []catalog.Model,
 			if slices.Contains(def.Targets, name) {
 				addTarget(m, name, cmp.Or(target, &apitype.Model{}))
 			}
-			m.Choices = append(m.Choices, s.choices.of(def.Name, name, tenant))
+			count := s.choices.of(def.Name, name, tenant)
+			count.WhySkipped, count.Remote = count.ExplainSkips(), target != nil && target.Remote
+			m.Choices = append(m.Choices, count)
 		}
 	}
 }
