@@ -1,15 +1,38 @@
+// @ts-check
 // A conversation with the models. It outlives the Chat view, so an answer keeps arriving while another view is shown. It
 // is kept by chatstore.js, and calls the public endpoint with the user's own rights.
 import { loadChat, saveChat } from './chatstore.js';
 import { call, idempotencyKey, open } from './net.js';
+import { address } from './place.js';
 
-// splitThought separates the reasoning that an engine without a reasoning parser leaves in the answer.
+/**
+ * @typedef {object} Turn Once it has ended it is never modified, but replaced.
+ * @property {string} question
+ * @property {string} model
+ * @property {string} [answeredBy] The model that the response names, which for a selector is one of its targets.
+ * @property {string} answer
+ * @property {string} reasoning
+ * @property {'streaming' | 'done' | 'cut' | 'stopped' | 'failed'} state
+ * @property {string} [error]
+ * @property {Api<'ModelRequest'> | null} [timing]
+ * @property {Turn} [previous] The first try, while a second one streams.
+ * @property {string} [replaced] The first try's answer, if the second was stopped.
+ */
+
+/**
+ * splitThought separates the reasoning that an engine without a reasoning parser leaves in the answer.
+ * @param {string} text
+ */
 export function splitThought(text) {
-  const [, thought = '', answer] = text.match(/^(?:\s*<think>(.*?)(?:<\/think>\s*|$))?(.*)$/s);
+  const [, thought = '', answer = ''] = text.match(/^(?:\s*<think>(.*?)(?:<\/think>\s*|$))?(.*)$/s) ?? [];
   return { thought, answer };
 }
 
-// settled returns what stays of a turn that has ended. A second try that fails, or has no answer, leaves the first one's.
+/**
+ * settled returns what stays of a turn that has ended. A second try that fails, or has no answer, leaves the first one's.
+ * @param {Turn} ended
+ * @returns {Turn}
+ */
 function settled({ previous, ...turn }) {
   if (!previous) return turn;
   if (turn.state === 'failed' || !splitThought(turn.answer).answer) return { ...previous, error: turn.error && `The new try failed: ${turn.error}` };
@@ -17,18 +40,19 @@ function settled({ previous, ...turn }) {
 }
 
 export class Conversation {
-  // A turn is {question, model, answeredBy, answer, reasoning, state, error, timing}. Its state is streaming, done, cut,
-  // stopped or failed. answeredBy is the model that the response names, which for a selector is one of its targets.
-  // A second try has the first as previous while it streams, and keeps that answer as replaced if it is stopped.
+  /** @type {Turn[]} */
   turns = [];
   model = '';
   system = '';
   draft = '';
-  running = null; // the AbortController of the answer that is streaming
+  /** @type {AbortController | null} That of the answer that is streaming. */
+  running = null;
+  /** @type {(() => void) | null} */
   onChange = null;
   listeners = new AbortController();
   leaving = false; // The browser reports the end of its requests as a network error.
 
+  /** @param {string} owner */
   constructor(owner) {
     this.owner = owner;
     this.restore();
@@ -45,6 +69,12 @@ export class Conversation {
   save() {
     const { turns, model, system, draft } = this;
     if (!this.listeners.signal.aborted) saveChat(this.owner, { turns, model, system, draft });
+  }
+
+  /** @param {'draft' | 'system'} field @param {string} text */
+  type(field, text) {
+    this[field] = text;
+    this.save();
   }
 
   changed() {
@@ -69,14 +99,16 @@ export class Conversation {
 
   retry() {
     const last = this.turns.pop();
-    this.send(last.question, last.answer ? last : undefined);
+    if (last) this.send(last.question, last.answer ? last : undefined);
   }
 
+  /** @param {string} question @param {Turn} [previous] */
   async send(question, previous) {
     // Many chat templates insist on alternating roles, so questions without an answer are left out.
     const earlier = this.turns.map((turn) => [turn.question, splitThought(turn.answer).answer]).filter(([, answer]) => answer)
       .flatMap(([asked, answer]) => [{ role: 'user', content: asked }, { role: 'assistant', content: answer }]);
     const messages = [...this.system.trim() ? [{ role: 'system', content: this.system }] : [], ...earlier, { role: 'user', content: question }];
+    /** @type {Turn} */
     const turn = { question, model: this.model, answer: '', reasoning: '', state: 'streaming', previous };
     const id = idempotencyKey();
     this.leaving = false;
@@ -94,29 +126,41 @@ export class Conversation {
       }
       turn.state = cut ? 'cut' : 'done';
     } catch (error) {
-      const why = error instanceof TypeError ? 'The connection to the server was lost.' : error.message;
+      const why = error instanceof TypeError ? 'The connection to the server was lost.' : /** @type {Error} */ (error).message;
       Object.assign(turn, this.running.signal.aborted || this.leaving ? { state: 'stopped' } : { state: 'failed', error: why });
     }
     this.running = null;
     const kept = settled(turn);
-    this.turns = this.turns.map((other) => (other === turn ? kept : other));
+    this.replace(turn, kept);
+    const isOfFirstTry = kept.timing || previous && kept.error;
+    if (isOfFirstTry || !this.turns.includes(kept) || this.listeners.signal.aborted) return;
+    const timing = await loggedRequest(id);
+    if (this.turns.includes(kept)) this.replace(kept, { ...kept, timing });
+  }
+
+  /** @param {Turn} turn @param {Turn} next */
+  replace(turn, next) {
+    this.turns = this.turns.map((other) => (other === turn ? next : other));
     this.changed();
-    if (kept.error || kept.timing || !this.turns.includes(kept) || this.listeners.signal.aborted) return;
-    kept.timing = await loggedRequest(id);
-    if (this.turns.includes(kept)) this.changed();
   }
 }
 
-// choices yields the first choice of each event of a chat completion, with the event's model.
+/**
+ * choices yields the first choice of each event of a chat completion, with the event's model.
+ * @param {object} body
+ * @param {string} id
+ * @param {AbortSignal} signal
+ */
 async function* choices(body, id, signal) {
   const headers = { 'X-Request-Id': id, 'Gpupool-Test': '1' };
   const response = await open('/v1/chat/completions', { method: 'POST', body, signal, relayed: true, headers });
+  if (!response.body) throw new Error('The response was empty.');
   const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
   let rest = '';
   let complete = false;
   for (let chunk = await reader.read(); !chunk.done; chunk = await reader.read()) {
     const lines = (rest + chunk.value).split('\n');
-    rest = lines.pop();
+    rest = lines.pop() ?? '';
     for (const data of lines.filter((line) => line.startsWith('data:')).map((line) => line.slice(5).trim())) {
       const event = data === '[DONE]' ? {} : JSON.parse(data);
       if (event.error) throw new Error(event.error.message ?? event.error);
@@ -128,14 +172,16 @@ async function* choices(body, id, signal) {
   if (!complete) throw new Error('The response ended before the answer was complete.');
 }
 
-// loggedRequest returns the server's record of a request. A stopped request is logged a moment later, and one that a
-// rate limit refused never is.
+/**
+ * loggedRequest returns the server's record of a request. A stopped request is logged a moment later.
+ * @param {string} id
+ * @returns {Promise<Api<'ModelRequest'> | null>}
+ */
 async function loggedRequest(id) {
   for (const delay of [0, 250, 1000, 4000, 16000]) {
     await new Promise((resolve) => { setTimeout(resolve, delay); });
-    const activity = await call('/v1/model-activity?minutes=1').catch(() => ({}));
-    const request = activity.requests?.find((r) => r.id === id);
-    if (request) return request;
+    const { requests } = await call(address('/v1/model-activity', { minutes: 1, id })).catch(() => ({}));
+    if (requests) return requests[0];
   }
   return null;
 }

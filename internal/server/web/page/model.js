@@ -1,108 +1,147 @@
+// @ts-check
 // A model's page: its state and requests, and for operators its log and its revisions.
-import { el, fill, link } from './dom.js';
-import { logView } from './logview.js';
-import { actionButton, failedChange, modelButtons, modelPath, modelState, removeButton, stageText } from './modelactions.js';
-import { reasonOrProgress } from './modeladd.js';
+import { h } from './vendor/preact.js';
+import { useRef, useState } from './vendor/hooks.js';
+import { Log } from './log.js';
+import { modelButtons, removeButton, useActions } from './modelactions.js';
 import { exampleRequest } from './modelconnect.js';
-import { editButton } from './modeledit.js';
-import { belongsTo, goodShare, requestTable, runningTable, summaryTTFT } from './modelrequests.js';
+import { askModelChange } from './modelengineform.js';
+import { askRemote } from './modelremoteform.js';
+import { goodShare, requestsCard, runningCard, summaryTTFT, usageSum } from './modelrequests.js';
+import { failureNote, revisionsCard } from './modelrevisions.js';
 import { targetsCard } from './modelselector.js';
+import { askSelector } from './modelselectorform.js';
+import { failedChange, isFailing, listModels, modelPath, modelState, reasonOrProgress, stageText } from './modelstate.js';
 import { call } from './net.js';
 import { address } from './place.js';
-import { poll } from './poll.js';
-import { redraw } from './redraw.js';
 import { mayRun } from './roles.js';
 import { commandLine } from './taskwords.js';
-import { badge, card, codeBlock, emptyState, facts, tiles } from './widgets.js';
+import { card, codeBlock, emptyState, facts, link, table, tenantName, tiles } from './ui.js';
+import { Slot, usePoll, view } from './view.js';
 import { clock, count, mib, num, percent } from './words.js';
 
-export function model(root, store, at) {
-  const name = at.filters.model;
-  const [above, logBox, main, beside, below] = Array.from({ length: 5 }, () => el('div', { class: 'column' }));
-  const poller = poll(2000, load, (answer) => (answer ? draw(answer) : drawMissing()));
-  const page = { store, refusal: el('p', { role: 'alert', class: 'fault banner' }), reload: poller.now };
-  let log = null;
-  let wasShown = false;
-  fill(root, poller.fault, page.refusal, el('div', { class: 'models column' }, above,
-    el('div', { class: 'twocolumns' }, el('div', { class: 'column' }, logBox, main), beside), below));
+export const model = view(ModelPage);
 
-  function load() {
-    return Promise.all([call(modelPath(name)), call('/v1/model-activity?minutes=1'), call(`${modelPath(name)}/running`)])
-      .catch((error) => { if (error.status !== 404) throw error; });
+/** @param {ViewProps} props */
+function ModelPage({ store, at }) {
+  const name = at.filters.model ?? '';
+  const [onlyBad, setOnlyBad] = useState(false);
+  const [replied, setReplied] = useState(/** @type {string[]} */ ([])); // The server gives some warnings only in its reply to a change.
+  const poller = usePoll(2000, () => load(name, onlyBad), [onlyBad]);
+  const actions = useActions(store.self, poller.now);
+  const wasShown = useRef(false);
+  if (!poller.value) {
+    return [poller.fault, poller.value === null && [
+      h(Slot, { into: at.title }, h('span', { class: 'clip' }, name)),
+      emptyState(wasShown.current ? 'This model was removed' : 'Model not found', link('/models', null, 'Show all models'))]];
   }
-
-  function drawMissing() {
-    log?.close();
-    log = null;
-    for (const part of [at.tools, logBox, main, beside, below, page.refusal]) part.replaceChildren();
-    redraw(at.title, el('span', { class: 'clip' }, name));
-    redraw(above, emptyState(wasShown ? 'This model was removed' : 'Model not found', link('/models', null, 'Show all models')));
-  }
-
-  function draw([shown, activity, running]) {
-    wasShown = true;
-    if (shown.spec && !shown.targets && !shown.remote && !log) { // Only those who get the definition may read the log, which can hold any tenant's prompts.
-      log = logView({ path: (tail) => address(`${modelPath(shown.id)}/logs`, { tail }), fileName: () => `${shown.id}.log` });
-      fill(logBox, log.element);
-    }
-    const requests = (activity.requests ?? []).filter((request) => belongsTo(request, shown));
-    redraw(at.title, el('span', { class: 'clip', title: shown.id }, shown.id), ' ', modelState(shown));
-    redraw(at.tools, modelButtons(shown, page), editButton(shown, page), removeButton(shown, page));
-    redraw(above, failedChange(shown) && failureNote(shown, page), shown.stage && stageLine(shown), notes(shown).map((text) => el('p', { class: 'note' }, text)),
-      shown.targets ? targetsCard(shown) : summary(shown, activity.latest?.[shown.id]));
-    redraw(main, card('Call it', codeBlock(exampleRequest('curl', shown.id, shown.kind), 'shell'), el('p', null, link('/keys', null, 'Create an API key'))), transitionsCard(shown));
-    redraw(beside, !shown.targets && revisionsCard(shown, page), detailsCard(shown));
-    redraw(below, runningCard(running.items),
-      el('section', { class: 'card flush' }, el('h2', { class: 'cardhead' }, 'Recent requests'), requestTable(requests.slice(0, 20))));
-  }
-
-  return { close() {
-    poller.close();
-    log?.close();
-  } };
+  wasShown.current = true;
+  const { shown, activity, latest, running, others } = poller.value;
+  /** @type {import('./modelsave.js').Saved} */
+  const saved = ({ fit }) => {
+    setReplied(fit?.warnings?.filter((warning) => !shown.fit?.warnings?.includes(warning)) ?? []);
+    poller.now();
+  };
+  // Only those who get the definition may read the log, which can hold any tenant's prompts.
+  const hasLog = shown.spec && !shown.targets && !shown.remote;
+  return h('div', { class: 'models column' },
+    h(Slot, { into: at.title }, h('span', { class: 'clip', title: shown.id }, shown.id), ' ', modelState(shown)),
+    h(Slot, { into: at.tools }, modelButtons(shown, actions), editButton(store, shown, others, saved), removeButton(shown, actions)),
+    poller.fault, actions.refusal,
+    failedChange(shown) && failureNote(shown, actions),
+    shown.stage && h('div', { class: 'card', role: 'status' }, h('p', null, `The model is ${stageText(shown)}…`), reasonOrProgress(shown)),
+    notes(shown, replied).map((text) => h('p', { class: 'note', key: text }, text)),
+    (shown.targets || shown.remote) && shown.fit && h('p', null, shown.fit.summary),
+    shown.targets ? targetsCard(shown) : summary(shown, latest),
+    h('div', { class: 'twocolumns' },
+      h('div', { class: 'column' },
+        hasLog && h(Log, { path: (query) => address(`${modelPath(shown.id)}/logs`, query), fileName: `${shown.id}.log` }),
+        shown.remote && wentOutCard(shown, store.self),
+        card('Call it', codeBlock(exampleRequest('curl', shown.id, shown.kind), 'shell'), h('p', null, link('/keys', null, 'Create an API key'))),
+        transitionsCard(shown)),
+      h('div', { class: 'column' }, !shown.targets && revisionsCard(shown, actions), detailsCard(shown))),
+    runningCard(running), requestsCard(activity, onlyBad ? 50 : 20, onlyBad, setOnlyBad));
 }
 
-// runningCard lists the oldest requests, among which a runaway answer would be.
-function runningCard(requests) {
-  return requests.length > 0 && el('section', { class: 'card flush' }, el('h2', { class: 'cardhead' }, 'Running requests'), runningTable(requests.slice(0, 20)));
+/**
+ * load returns null if there is no such model.
+ * @param {string} name
+ * @param {boolean} onlyBad
+ */
+async function load(name, onlyBad) {
+  const activityOf = (/** @type {boolean} */ bad) => call(address('/v1/model-activity', { minutes: 1, model: name, only_bad: bad }));
+  try {
+    /** @type {[Api<'Model'>, Api<'RunningRequests'>, Api<'ModelActivity'>, Api<'ModelActivity'> | null]} */
+    const [shown, running, all, bad] = await Promise.all([
+      call(modelPath(name)), call(`${modelPath(name)}/running`), activityOf(false), onlyBad ? activityOf(true) : null]);
+    const others = shown.targets && shown.definition ? (await listModels()).data : [];
+    return { shown, others, running: running.items ?? [], activity: bad ?? all, latest: all.latest?.[shown.id] };
+  } catch (error) {
+    if (/** @type {Fault} */ (error).status === 404) return null;
+    throw error;
+  }
 }
 
-const undoWarning = 'Its definition comes back as a new revision. If it needs new engines, the present ones serve until those have answered.';
-
-function failureNote(shown, page) {
-  const serving = shown.history.find((entry) => entry.serving);
-  return el('div', { class: 'note' }, el('p', null, `The last change failed, so the revision before it serves${shown.revision.failure ? `: ${shown.revision.failure}` : '.'}`),
-    mayRun(page.store.self) && el('div', { class: 'row' },
-      serving && !shown.fixed && actionButton(shown, page, { action: `undo?to=${serving.number}`, key: 'undo', text: 'Undo the change',
-        warning: `The definition of revision ${serving.number}, which serves now, replaces the one that failed.` }),
-      actionButton(shown, page, { action: 'load', key: 'retry', text: 'Try the change again' })));
+/**
+ * editButton is not for adapters, nor for the models of the configuration file.
+ * @param {Store} store
+ * @param {Api<'Model'>} shown
+ * @param {Api<'Model'>[]} others
+ * @param {import('./modelsave.js').Saved} saved
+ */
+function editButton(store, shown, others, saved) {
+  function onClick() {
+    if (shown.targets) askSelector(store, others, saved, shown);
+    else if (shown.remote) askRemote(store, saved, shown);
+    else askModelChange(shown, saved);
+  }
+  return mayRun(store.self) && shown.definition && !shown.fixed && !shown.base && h('button', { 'data-key': 'editmodel', onClick }, 'Edit');
 }
 
-function stageLine(shown) { return el('div', { class: 'card', role: 'status' }, el('p', null, `The model is ${stageText(shown)}…`), reasonOrProgress(shown)); }
-
-function notes(shown) {
+/** @param {Api<'Model'>} shown @param {string[]} replied */
+function notes(shown, replied) {
   const { reason, stage, revision, fit } = shown;
-  return [!stage && !failedChange(shown) && reason, revision?.state === 'rolling_out' && `A change is rolling out. ${revision.waits ?? ''}`, ...fit?.warnings ?? [],
-    ...fit?.context_advice?.split('\n') ?? []].filter(Boolean);
+  return [...new Set([
+    !stage && !failedChange(shown) && (isFailing(shown) ? `Its last start has failed: ${reason}` : reason),
+    revision?.state === 'rolling_out' && `A change is rolling out. ${revision.waits ?? ''}`,
+    ...replied, ...fit?.warnings ?? [], ...fit?.context_advice?.split('\n') ?? [],
+  ])].filter(Boolean);
 }
 
-function summary({ usage = [], running, waiting, cache }, latest) {
-  const used = (key) => usage.reduce((n, row) => n + (row[key] ?? 0), 0);
+/** @param {Api<'Model'>} shown @param {Api<'RequestSummary'>} [latest] */
+function summary(shown, latest) {
+  const { running, waiting, cache } = shown;
   return tiles([
-    ['Requests', num(used('requests')), `${num(used('failed'))} failed`],
-    ['Good requests', goodShare(used('good'), used('judged')), 'answered within the SLOs'],
+    ['Requests', num(usageSum(shown, 'requests')), `${num(usageSum(shown, 'failed'))} failed`],
+    ['Good requests', goodShare(usageSum(shown, 'good'), usageSum(shown, 'judged')), 'answered within the SLOs'],
     ['TTFT p50 / p95', summaryTTFT(latest), latest ? `of its last ${count(latest.requests, 'request')}` : 'no recent requests'],
     ['Requests running', num(running), `${num(waiting)} queued${cache ? `, KV cache ${percent(cache.kv_use)} full` : ''}`],
   ]);
 }
 
+/** @param {Api<'Model'>} remote @param {Api<'Self'>} self */
+function wentOutCard({ usage }, self) {
+  return h('section', { class: 'card flush' }, h('h2', { class: 'cardhead' }, 'What went out ', h('small', null, 'since it was added')),
+    table('What went out', [
+      { name: 'Tenant', cell: (row) => tenantName(row.tenant, self) },
+      { name: 'Requests', class: 'n', cell: (row) => num(row.requests) },
+      { name: 'Tokens in', class: 'n', cell: (row) => num(row.prompt_tokens) },
+      { name: 'Tokens out', class: 'n', cell: (row) => num(row.completion_tokens) },
+    ], usage ?? [], self.tenant ? 'None of your prompts has gone to it.' : 'No prompt has gone to it.'));
+}
+
+/** @param {Api<'Model'>} shown */
 function detailsCard(shown) {
-  const { fit, copies, aliases, base, targets, context_length: context, runs_as: user } = shown;
-  const spec = failedChange(shown) ? { ...shown.revision.previous, tenants: shown.spec.tenants } : shown.spec;
+  const { fit, copies, aliases, base, targets, remote, context_length: context, runs_as: user } = shown;
+  const spec = failedChange(shown) ? { ...shown.revision?.previous, tenants: shown.spec?.tenants } : shown.spec;
   const command = spec?.source ? fit?.command : spec?.command;
+  const replicas = copies.map((copy) => `${copy.state}${copy.changes ? ` → ${copy.changes}` : ''} on ${copy.host}`).join('; ');
   return card('Details', facts([
-    targets ? ['Patience', spec && (spec.patience ?? '5s')]
-      : shown.remote ? ['URL', spec?.url] : ['Replicas', copies.map((copy) => `${copy.state}${copy.changes ? ` → ${copy.changes}` : ''} on ${copy.host}`).join('; ') || 'none: a request starts one'],
+    ['Patience', targets && spec && (spec.patience ?? '5s')],
+    ['Runs', remote && 'elsewhere, so its prompts leave this server'],
+    ['URL', spec?.url],
+    ['Key', remote && spec && (spec.secrets ? `in the secret ${spec.secrets[0]}` : 'none')],
+    ['Replicas', !targets && !remote && (replicas || 'none: a request starts one')],
     ['Upstream name', spec?.upstream_name],
     ['Aliases', aliases?.join(', ')],
     ['Adapter of', base],
@@ -111,37 +150,18 @@ function detailsCard(shown) {
     ['Weights', fit?.weights_mib && mib(fit.weights_mib)],
     ['Source', spec?.source],
     ['Image', spec?.image],
-    ['Command', command?.length && el('code', null, commandLine(command))],
+    ['Command', command?.length && h('code', null, commandLine(command))],
     ['Runs as', user],
-    ['Tenants', spec?.tenants?.join(', ')],
+    ['Tenants', spec?.tenants?.includes('*') ? 'all' : spec?.tenants?.join(', ')],
   ]));
 }
 
-function revisionsCard(shown, page) {
-  const { history = [], fixed } = shown;
-  const mayUndo = mayRun(page.store.self) && !fixed;
-  const entries = history.map((entry, i) => el('li', null,
-    el('div', { class: 'row' }, el('strong', null, `Revision ${entry.number}`), entry.serving && badge('running', 'serving'), badge(entry.state),
-      mayUndo && !entry.serving && entry.state !== 'failed' && actionButton(shown, page, { action: `undo?to=${entry.number}`, text: `Undo to ${entry.number}`,
-        warning: undoWarning })),
-    el('small', null, [entry.created && clock(entry.created), entry.cause].filter(Boolean).join(' · ')),
-    entry.changed?.map((name) => el('div', null, el('code', null, changeText(name, history[i - 1]?.spec, entry.spec)))),
-    entry.failure && el('div', { class: 'fault twolines', title: entry.failure }, entry.failure)));
-  return history.length > 0 && card('Revisions', el('ol', { class: 'holders revisions' }, entries.reverse()),
-    fixed && el('small', null, 'This model is defined in the configuration file, and is changed there.'));
-}
-
-// changeText shows only the words of a list that differ. It leaves out the environment, which may hold credentials.
-function changeText(name, older, newer) {
-  const [before, after] = [older?.[name], newer[name]];
-  if (!older || name === 'env' || before === after) return `${name} changed`;
-  if (!Array.isArray(before ?? after)) return `${name}: ${[before, after].map((value) => JSON.stringify(value) ?? 'default').join(' → ')}`;
-  const only = (sign, words = [], others = []) => words.filter((word) => !others.includes(word)).join(' ').replace(/^(?=.)/, ` ${sign} `);
-  return `${name}:${only('−', before, after) + only('+', after, before) || ' changed'}`;
-}
-
-function transitionsCard({ transitions = [] }) {
-  const why = (t) => [t.reason.replaceAll('_', ' '), t.for_model && ` for model ${t.for_model}`, t.for_task && ` for task ${t.for_task}`, t.detail && `: ${t.detail}`];
-  return transitions.length > 0 && card('What its engines did', el('ol', { class: 'told' }, transitions.slice(-8).reverse().map((t) =>
-    el('li', null, el('time', { datetime: t.at }, clock(t.at, true)), el('span', null, t.phase.replaceAll('_', ' '), ' · ', el('span', { class: 'dim' }, why(t)))))));
+/** @param {Api<'Model'>} shown */
+function transitionsCard({ transitions }) {
+  const items = (transitions ?? []).toReversed().map((t) => h('li', null, h('time', { dateTime: t.at }, clock(t.at, true)),
+    h('span', null, t.phase.replaceAll('_', ' '), ' · ', h('span', { class: 'dim' }, t.reason.replaceAll('_', ' '),
+      t.for_model && ` for model ${t.for_model}`, t.for_task && ` for task ${t.for_task}`, t.detail && `: ${t.detail}`))));
+  const earlier = items.splice(8);
+  return items.length > 0 && card('What its engines did', h('ol', { class: 'told' }, items),
+    earlier.length > 0 && h('details', null, h('summary', null, `${num(earlier.length)} earlier`), h('ol', { class: 'told' }, earlier)));
 }

@@ -1,82 +1,86 @@
-// A model's state, and the buttons that change it.
-import { sure } from './dialog.js';
-import { el, link } from './dom.js';
+// @ts-check
+// The buttons that change a model's state.
+import { h } from './vendor/preact.js';
+import { useLayoutEffect, useRef, useState } from './vendor/hooks.js';
+import { sure } from './dialogs.js';
+import { failedChange, modelPath } from './modelstate.js';
 import { call } from './net.js';
 import { address, go } from './place.js';
 import { mayRun, maySubmit } from './roles.js';
-import { badge } from './widgets.js';
-import { span } from './words.js';
+import { link } from './ui.js';
 
-// The browser would remove the names . and .. from a path, so the API takes them after a space.
-export function modelPath(name) { return `/v1/models/${encodeURIComponent(name.replace(/^(?=\.\.?$)/, ' '))}`; }
+/**
+ * @typedef {object} Actions
+ * @property {Api<'Self'>} self
+ * @property {(path: string, method: string) => Promise<boolean>} send It reports whether the server has agreed.
+ * @property {Content} refusal
+ */
 
-const stages = {
-  preparing_files: ['preparing', 'preparing its files'],
-  waiting_for_gpus: ['waiting', 'waiting for a GPU'],
-  making_room: ['making room', 'waiting while gpupool makes room on a GPU'],
-  starting: ['starting', 'starting'],
-  waking: ['waking', 'waking'],
-  reloading_weights: ['loading', 'waking, and loading its weights from disk'],
-};
-
-// stageText completes "The model is", for one that is on its way to being awake.
-export function stageText({ stage, copies }) {
-  const start = stage === 'starting' && copies.find((copy) => copy.starting_s);
-  return stages[stage][1] + (start ? `: ${span(start.starting_s)}${start.start_s > start.starting_s ? ` of about ${span(start.start_s)}` : ''}` : '');
+/**
+ * useActions gives a page's buttons one place for the server's refusal.
+ * @param {Api<'Self'>} self
+ * @param {() => void} reload
+ * @returns {Actions}
+ */
+export function useActions(self, reload) {
+  const [refusal, setRefusal] = useState('');
+  const banner = useRef(/** @type {HTMLParagraphElement | null} */ (null));
+  useLayoutEffect(() => { if (refusal) banner.current?.scrollIntoView({ block: 'nearest' }); }, [refusal]);
+  return {
+    self,
+    refusal: h('p', { role: 'alert', class: 'fault banner', ref: banner }, refusal),
+    async send(path, method) {
+      setRefusal('');
+      const why = await call(path, { method }).then(() => '', (error) => error.message);
+      setRefusal(why);
+      if (why || method !== 'DELETE') reload();
+      return !why;
+    },
+  };
 }
 
-// failedChange is true if the revision before it serves.
-export function failedChange({ revision }) { return revision?.state === 'failed' && Boolean(revision.previous); }
-
-export function modelState(model) {
-  const text = stages[model.stage]?.[0] ?? (model.loading ? 'loading' : model.unloading ? 'unloading' : model.state);
-  const staysAwake = Boolean(model.spec?.pinned || model.spec?.min_copies);
-  return [
-    badge(model.state, text),
-    model.remote && [' ', el('small', { class: 'dim', title: 'A server elsewhere answers for it' }, 'remote')],
-    staysAwake && [' ', el('small', { class: 'dim', title: 'It always stays awake' }, 'pinned')],
-    model.revision?.state === 'failed' && [' ', badge('failed', 'change failed')],
-  ];
+/**
+ * actionButton posts an action, after a question if it has a warning.
+ * @param {Api<'Model'>} model
+ * @param {Actions} actions
+ * @param {{action: string, key?: string, text: string, warning?: string, disabled?: boolean}} what
+ */
+export function actionButton(model, actions, { action, key = action, text, warning, disabled }) {
+  async function onClick() {
+    if (!warning || await sure(`${text}: ${model.id}`, warning, text)) actions.send(`${modelPath(model.id)}/${action}`, 'POST');
+  }
+  return h('button', { 'data-key': `${key}-${model.id}`, disabled, onClick }, text);
 }
 
-// actionButton posts an action, after a question if it has a warning. The page has the element for the server's refusal,
-// and a function to reload.
-export function actionButton(model, page, { action, key = action, text, warning, disabled }) {
-  return el('button', { 'data-key': `${key}-${model.id}`, disabled, onclick: async () => {
-    if (warning && !await sure(`${text}: ${model.id}`, warning, text)) return;
-    page.refusal.textContent = '';
-    try {
-      await call(`${modelPath(model.id)}/${action}`, { method: 'POST' });
-    } catch (error) {
-      page.refusal.textContent = error.message;
-      page.refusal.scrollIntoView({ block: 'nearest' });
-    }
-    page.reload();
-  } }, text);
-}
-
-export function modelButtons(model, page) {
+/** @param {Api<'Model'>} model @param {Actions} actions */
+export function modelButtons(model, actions) {
   const unloaded = model.state === 'cold' && model.copies.length === 0;
-  const mayChat = (model.kind ?? 'chat') === 'chat';
+  const mayChat = (model.kind ?? 'chat') === 'chat' && maySubmit(actions.self);
   return [
-    mayChat && maySubmit(page.store.self) && link(address('/chat', { model: model.id }), { class: 'button', 'data-key': `chat-${model.id}` }, 'Chat'),
-    mayRun(page.store.self) && [
-      actionButton(model, page, { action: `load?retry=${!failedChange(model)}`, key: 'load', text: 'Load', disabled: model.state === 'awake' || model.loading }),
-      actionButton(model, page, { action: 'unload', text: 'Unload', disabled: Boolean(model.base || model.targets || model.remote) || unloaded || model.unloading,
-        warning: 'Its running requests finish. The next request waits for a cold start.' }),
+    mayChat && link(address('/chat', { model: model.id }), { class: 'button', 'data-key': `chat-${model.id}` }, 'Chat'),
+    mayRun(actions.self) && [
+      actionButton(model, actions, {
+        action: `load?retry=${!failedChange(model)}`, key: 'load', text: 'Load', disabled: model.state === 'awake' || model.loading,
+      }),
+      actionButton(model, actions, {
+        action: 'unload', text: 'Unload', disabled: Boolean(model.base || model.targets || model.remote) || unloaded || model.unloading,
+        warning: 'Its running requests finish. The next request waits for a cold start.',
+      }),
     ],
   ];
 }
 
-// removeButton is for a model's own page, which it leaves once the model is gone.
-export function removeButton(model, page) {
-  return mayRun(page.store.self) && !model.fixed && el('button', { class: 'danger', 'data-key': 'removemodel', onclick: async () => {
-    if (!await sure(`Remove ${model.id}`, 'Requests for it then fail, and its settings are lost. Its files stay.', 'Remove it', { danger: true })) return;
-    try {
-      await call(modelPath(model.id), { method: 'DELETE' });
-      go('/models');
-    } catch (error) {
-      page.refusal.textContent = error.message;
-    }
-  } }, 'Remove');
+/**
+ * removeButton is for a model's own page, which it leaves once the model is gone.
+ * @param {Api<'Model'>} model
+ * @param {Actions} actions
+ */
+export function removeButton(model, actions) {
+  const stays = model.targets ? 'Its targets stay.' : model.remote ? 'The secret with its key stays.' : 'Its files stay.';
+  async function onClick() {
+    const warning = `Requests for it then fail, and its settings are lost. ${stays}`;
+    if (!await sure(`Remove ${model.id}`, warning, 'Remove it', { danger: true })) return;
+    if (await actions.send(modelPath(model.id), 'DELETE')) go('/models');
+  }
+  return mayRun(actions.self) && !model.fixed && h('button', { class: 'danger', 'data-key': 'removemodel', onClick }, 'Remove');
 }

@@ -1,7 +1,11 @@
+// @ts-check
 // The endpoint's URL, and a first request to copy.
-import { el, fill } from './dom.js';
-import { card, codeBlock, options } from './widgets.js';
+import { h, render } from './vendor/preact.js';
+import { useState } from './vendor/hooks.js';
+import { options } from './forms.js';
+import { card, codeBlock } from './ui.js';
 
+/** @type {Record<string, [string, object]>} */
 const requestsByKind = {
   chat: ['chat/completions', { messages: [{ role: 'user', content: 'Hello' }] }],
   completion: ['completions', { prompt: 'Hello' }],
@@ -9,7 +13,10 @@ const requestsByKind = {
   reranking: ['rerank', { query: 'Hello', documents: ['Hi', 'Bye'] }],
 };
 
-// Each call takes the model's name as a literal. OpenAI's SDK has no method for reranking.
+/**
+ * Each call takes the model's name as a literal. OpenAI's SDK has no method for reranking.
+ * @type {Record<string, (model: string) => string>}
+ */
 const pythonByKind = {
   chat: (model) => `reply = client.chat.completions.create(model=${model}, messages=[{"role": "user", "content": "Hello"}])
 print(reply.choices[0].message.content)`,
@@ -21,6 +28,7 @@ print(reply.data[0].embedding)`,
 print(reply["results"])`,
 };
 
+/** @type {Record<string, (url: string, model: string, kind: string) => string>} */
 const snippets = {
   curl(url, model, kind) {
     const [route, fields] = requestsByKind[kind] ?? requestsByKind.chat;
@@ -36,16 +44,27 @@ client = OpenAI(base_url="${url}", api_key=os.environ["GPUPOOL_KEY"])
 ${(pythonByKind[kind] ?? pythonByKind.chat)(JSON.stringify(model))}`,
 };
 
-export function exampleRequest(language, model, kind) { return snippets[language](`${location.origin}/v1`, model, kind); }
+/** @param {string} language @param {string} model */
+export function exampleRequest(language, model, kind = 'chat') { return snippets[language](`${location.origin}/v1`, model, kind); }
 
+/** @param {{models: Api<'Model'>[]}} props */
+export function ModelConnect({ models }) {
+  const [language, setLanguage] = useState('curl');
+  const [chosen, setChosen] = useState('');
+  const { id = 'MODEL', kind } = models.find((model) => model.id === chosen) ?? models.at(0) ?? {};
+  /** @type {(label: string, values: string[], value: string, choose: (value: string) => void) => Content} */
+  const choice = (label, values, value, choose) => h('select', {
+    'aria-label': label, value, onChange: (/** @type {{currentTarget: HTMLSelectElement}} */ { currentTarget }) => choose(currentTarget.value),
+  }, options(values));
+  return card('OpenAI base URL', codeBlock(`${location.origin}/v1`), h('h3', null, 'Example, with your key in GPUPOOL_KEY'),
+    h('div', { class: 'row' }, choice('Language of the example', Object.keys(snippets), language, setLanguage),
+      choice('Model of the example', models.length ? models.map((model) => model.id) : [id], id, setChosen)),
+    codeBlock(exampleRequest(language, id, kind), language));
+}
+
+/** @param {Api<'Model'>[]} models */
 export function modelConnect(models) {
-  const kinds = new Map(models.map(({ id, kind }) => [id, kind]));
-  const example = el('div');
-  const choice = (label, values) => el('select', { 'aria-label': label, onchange: write }, options(values));
-  const language = choice('Language of the example', Object.keys(snippets));
-  const model = choice('Model of the example', kinds.size ? [...kinds.keys()] : ['MODEL']);
-  function write() { fill(example, codeBlock(exampleRequest(language.value, model.value, kinds.get(model.value)), language.value)); }
-  write();
-  return card('OpenAI base URL', codeBlock(`${location.origin}/v1`), el('h3', null, 'Example, with your key in GPUPOOL_KEY'),
-    el('div', { class: 'row' }, language, model), example);
+  const box = document.createElement('div');
+  render(h(ModelConnect, { models }), box);
+  return box;
 }

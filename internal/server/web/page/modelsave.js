@@ -1,0 +1,43 @@
+// @ts-check
+// Sends the forms of models, so that nobody's change is overwritten, and shows what the server has replied.
+import { h } from './vendor/preact.js';
+import { modelPath } from './modelstate.js';
+import { call } from './net.js';
+import { modelAddress } from './place.js';
+import { link } from './ui.js';
+
+/** @typedef {import('./forms.js').Submission} Submission */
+/** @typedef {Partial<Api<'ModelSpec'>>} Settings */
+/** @typedef {(reply: Api<'Model'>) => void} Saved */
+
+/**
+ * addModel is refused if the name is taken.
+ * @param {Api<'ModelSpec'>} body
+ * @param {Submission} submission
+ * @returns {Promise<Api<'Model'>>}
+ */
+export function addModel(body, { headers }) { return call('/v1/models?replace=false', { method: 'PUT', body, headers }); }
+
+/**
+ * changeModel sends those of the settings that the user has edited, with what the form saw of them.
+ * @param {Api<'Model'>} model
+ * @param {Settings} settings
+ * @param {Submission} submission
+ * @returns {Promise<Api<'Model'>>}
+ */
+export async function changeModel(model, settings, { patch }) {
+  const { expected, ...changed } = patch(model.definition ?? {}, settings);
+  /** @type {Api<'ModelUpdate'>} */
+  const body = { fields: Object.keys(changed), spec: { ...changed, name: model.id }, expected };
+  return body.fields?.length ? call(`${modelPath(model.id)}/update`, { method: 'POST', body }) : model;
+}
+
+/**
+ * addedNote has the reply's warnings, some of which the server gives only once.
+ * @param {Api<'Model'>} reply
+ */
+export function addedNote({ id, fit, remote, targets }) {
+  return h('div', { class: 'card saved', role: 'status' },
+    h('p', null, 'Added ', link(modelAddress(id), null, id), '. ', (remote || targets) && fit?.summary),
+    fit?.warnings?.map((warning) => h('p', { class: 'note' }, warning)));
+}
