@@ -184,7 +184,7 @@ func checkUsageDownload(b *tab) {
 	if got := js[string](b, "saved.text()"); !strings.HasPrefix(got, "tenant,held_gpu_hours,") || !strings.Contains(got, "\n\"ann\",") {
 		b.t.Errorf("the CSV is %q", got)
 	}
-	b.exec(`(await import('/page/csv.js')).csvButton('x', ['name'], [{name: '=1+"1"'}]).click()`)
+	b.exec(`(await import('/page/download.js')).csvButton('x', ['name'], [{name: '=1+"1"'}]).props.onClick()`)
 	if got := js[string](b, "saved.text()"); got != "name\r\n\"'=1+\"\"1\"\"\"\r\n" {
 		b.t.Errorf("a formula is saved as %q", got)
 	}

@@ -92,7 +92,7 @@ func open(t testing.TB, p *pool, s screen, token, path string) *tab {
 	ctx, cancel = context.WithTimeout(ctx, testTimeout)
 	t.Cleanup(cancel)
 	b := &tab{t: t, ctx: ctx}
-	send(b, page.BringToFront, cdp.Empty{}) // Background tabs are not rendered.
+	b.front()
 	b.do(chromedp.EmulateViewport(int64(s.width), int64(s.height)))
 	ok(t, chromedp.Listen(ctx, b.listen))
 	send(b, log.Enable, cdp.Empty{})
@@ -331,4 +331,29 @@ func (b *tab) checkScreens(name string) {
 		b.fits(where)
 	}
 	b.accessible(name)
+}
+
+// front shows the tab, which is not rendered while another is in front.
+func (b *tab) front() {
+	b.t.Helper()
+	send(b, page.BringToFront, cdp.Empty{})
+}
+
+// step is a subtest that shares its server and its tab with others, which is much cheaper than starting its own.
+type step struct {
+	name  string
+	check func(*tab, *pool)
+}
+
+func (b *tab) steps(p *pool, steps ...step) {
+	t := b.t.(*testing.T)
+	for _, s := range steps {
+		t.Run(s.name, func(t *testing.T) {
+			b.t, p.t = t, t
+			b.front()
+			b.exec("document.querySelector('dialog')?.close()")
+			s.check(b, p)
+		})
+	}
+	b.t, p.t = t, t
 }

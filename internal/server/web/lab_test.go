@@ -38,6 +38,7 @@ func newLab(t *testing.T) *lab {
 	l.ann = l.tenant("ann", apitype.TenantSpec{LimitGPUs: 7})
 	l.tenant("bob", apitype.TenantSpec{})
 	l.tenant("vision", apitype.TenantSpec{})
+	l.joinTeam("speech", "ann")
 	l.load("* 0.72 0.4\n1 0.88 0.75\n2 0.15 0.3\n3 0.45 0.5\n4 0 0.2\n")
 	run := func(state, script string, spec apitype.TaskSpec) uint64 {
 		file := spec.Name + ".sh"
@@ -111,6 +112,7 @@ func TestViews(t *testing.T) {
 			{"bookings", "/bookings", "In use now: 8 of 8 GPUs"},
 			{"pools", "/pools", "1 pool"},
 			{"tenants", "/tenants", "of its limit"},
+			{"teams", "/teams", "The team"},
 			{"events", "/events", "submitted as ablation"},
 		} {
 			b.visit(view.path)
@@ -157,12 +159,26 @@ func (b *tab) checkLooks(name string) {
 			b.accessible(where)
 		}
 	}
+	b.checkLargeText(name)
+}
+
+// checkLargeText shows the page as a phone does with its text at 150 %, where it is laid out for fewer pixels.
+func (b *tab) checkLargeText(name string) {
+	b.t.Helper()
+	b.do(chromedp.EmulateViewport(int64(phone.width)*2/3, int64(phone.height)*2/3, chromedp.EmulateScale(1.5)))
+	b.screenshot(name + "-large")
+	b.fits(name + "-large")
+	const brokenHeading = `(h => !h.children.length && !/[ /]/.test(h.innerText) && h.clientHeight > 40)(document.querySelector('h1'))`
+	if js[bool](b, brokenHeading) {
+		b.t.Errorf("%s: the heading's word is broken", name)
+	}
+	b.do(chromedp.EmulateViewport(int64(laptop.width), int64(laptop.height)))
 }
 
 // checkTabOrder fails if something reacts to a click but cannot get the focus. The timeline's bars repeat links.
 func (b *tab) checkTabOrder(name string) {
 	b.t.Helper()
-	const mouseOnly = `[...document.querySelectorAll('main :not(.swap)')].filter(e => (e.onclick || e.href) && e.tabIndex < 0).map(e => e.outerHTML)`
+	const mouseOnly = `[...document.querySelectorAll('main :not(.swap)')].filter(e => (Object.values(e).some(listeners => listeners?.onClick) || e.href) && e.tabIndex < 0).map(e => e.outerHTML)`
 	if found := js[[]string](b, mouseOnly); len(found) > 0 {
 		b.t.Errorf("%s: the keyboard cannot reach %v", name, found)
 	}

@@ -28,7 +28,7 @@ func TestNoGPUs(t *testing.T) {
 	b.checkConsole()
 }
 
-// Failed requests are retried, and drafts and expanded lists survive navigation.
+// Failed requests are retried, and drafts survive navigation.
 func TestRetriesAndDrafts(t *testing.T) {
 	hosttest.Long(t)
 	chromium(t)
@@ -61,22 +61,15 @@ func TestRetriesAndDrafts(t *testing.T) {
 	b.checkConsole()
 
 	for what, x := range map[string]struct{ is, want string }{
-		"a list that was opened": {`import("/page/dom.js").then(({el, fill}) => {
-			const box = el("div"), draw = () => fill(box, el("details", null, el("summary", {"data-key": "x"})));
-			draw().firstChild.open = true;
-			return String(draw().firstChild.open) })`, "true"},
 		"a command that contains a time": {`import("/page/net.js").then(({call}) => call("/v1/tasks", {method: "POST",
 			body: {tenant: "llm", gpus: "1", hold: true, command: ["date", "-d", "2026-12-22 09:30Z"]}}))
 			.then((task) => task.command[2])`, "2026-12-22 09:30Z"},
-		"a plot by day, with a gap": {`import("/page/plot.js").then(({plot, dayMs}) => {
+		"a plot by day, with a gap": {`Promise.all([import("/page/chart.js"), import("/page/vendor/preact.js")]).then(([{plot, dayMs}, {render}]) => {
 			const periods = [1, 3].map((day) => Date.UTC(2026, 11, day)).map((from) => ({from, to: from + dayMs, n: 1}));
-			const figure = plot({periods, days: true, series: [{key: "n"}]});
+			const box = document.createElement("div");
+			render(plot({periods, days: true, series: [{key: "n"}]}), box);
+			const figure = box.firstChild;
 			return figure.querySelectorAll(".line").length + " lines: " + [...figure.lastChild.children].map((x) => x.textContent) })`, "2 lines: 1 Dec,2 Dec,3 Dec"},
-		"a node that is redrawn": {`Promise.all([import("/page/dom.js"), import("/page/redraw.js")]).then(([{el}, {redraw}]) => {
-			const button = el("button", {disabled: true}, "old"), box = el("div", null, button, "rest");
-			redraw(box, el("button", {onclick: () => box.append("clicked")}, "new"));
-			button.click();
-			return box.innerHTML })`, "<button>new</button>clicked"},
 	} {
 		if got := js[string](b, x.is); got != x.want {
 			t.Errorf("%s: got %s, want %s", what, got, x.want)

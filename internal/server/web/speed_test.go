@@ -49,7 +49,7 @@ func TestTenThousand(t *testing.T) {
 	if n := js[int](b, "gpupool.store.fleet.gpus.length"); n != 10_000 {
 		t.Errorf("the web UI has %d GPUs, want 10000", n)
 	}
-	if n := js[int](b, "gpupool.frame.view.shown.drawn"); n == 0 || n > 5000 {
+	if n := js[int](b, "gpupool.store.map.drawn"); n == 0 || n > 5000 {
 		t.Errorf("%d GPUs are rendered, want only the visible ones", n)
 	}
 	b.screenshot("ten-thousand-1280-light")
@@ -64,7 +64,7 @@ func BenchmarkTenThousand(t *testing.B) {
 	t.ReportMetric(js[float64](b, "performance.getEntriesByName('gpupool:ready')[0].startTime"), "ms-to-interactive")
 	frames := func(what string, while string) {
 		got := js[[]float64](b, `(async () => {
-			const view = gpupool.frame.view.shown || {}, paint = view.paint;
+			const view = gpupool.store.map || {}, paint = view.paint;
 			let painted = 0, paints = 0;
 			if (paint) view.paint = function () { const t = performance.now(); paint.call(this); painted += performance.now() - t; paints++; };
 			const told = gpupool.store.told, began = performance.now(), gaps = [];
@@ -129,6 +129,51 @@ func BenchmarkSweep(t *testing.B) {
 			t.ReportMetric(0, "ns/op")
 			t.ReportMetric(times[len(times)/2], "median-ms")
 			t.ReportMetric(slices.Max(times), "max-ms")
+		})
+	}
+}
+
+// BenchmarkTaskList measures the list of tasks that are in no array: how soon it is drawn after a click on its tab, and how long
+// a tick takes to show once it has grown to its most rows. It also reports the bytes of the first page. Run it with -benchtime 5x.
+func BenchmarkTaskList(t *testing.B) {
+	chromium(t)
+	for _, tasks := range []int{500, 5000} {
+		t.Run(fmt.Sprint(tasks), func(t *testing.B) {
+			p := serve(t, "1x8xH100-80GB", "queue:\n  capacity: 0\n  ask_for_more_at: 0\n")
+			for i := range tasks {
+				p.submit(apitype.TaskSpec{Name: fmt.Sprint("job-", i), Tenant: "default", Hold: true})
+			}
+			t.Cleanup(func() { p.admin = nil }) // No process runs.
+			b := open(t, p, desktop, p.token, "/")
+			b.sees("GPU 7")
+			const files = `performance.getEntries().filter(e => e.entryType === 'navigation' || e.name.includes('/page/'))`
+			size, requests := js[float64](b, files+".reduce((n, e) => n + e.encodedBodySize, 0)"), js[float64](b, files+".length")
+			timed := func(click, done string) float64 {
+				return js[float64](b, fmt.Sprintf(`(async () => {
+					const frame = () => new Promise(done => requestAnimationFrame(() => setTimeout(done))), began = performance.now()
+					document.querySelector(%q).click()
+					do await frame(); while (!(%s))
+					return performance.now() - began
+				})()`, click, done))
+			}
+			const rows = "document.querySelectorAll('.tasklists tbody tr').length"
+			var first, most, tick []float64
+			for t.Loop() {
+				b.visit("/pools")
+				first = append(first, timed("nav a[href='/tasks']", rows+" === 20"))
+				var took float64
+				for shown := 20; shown < min(tasks, 1000); shown *= 4 {
+					took = timed("[data-key=moreQueued]", fmt.Sprint(rows, " > ", shown))
+				}
+				most = append(most, took)
+				tick = append(tick, timed("[data-key^=select-]", "document.querySelector('.selected')"))
+			}
+			t.ReportMetric(0, "ns/op")
+			t.ReportMetric(size, "gzipped-bytes")
+			t.ReportMetric(requests, "files")
+			for unit, times := range map[string][]float64{"first-rows-ms": first, "most-rows-ms": most, "tick-ms": tick} { // map order is irrelevant
+				t.ReportMetric(slices.Sorted(slices.Values(times))[len(times)/2], unit)
+			}
 		})
 	}
 }

@@ -18,11 +18,12 @@ func TestUsersText(t *testing.T) {
 	server := httptest.NewServer(web.New(http.NotFoundHandler()))
 	t.Cleanup(server.Close)
 	b := open(t, &pool{url: server.URL}, desktop, "", "/")
-	b.exec(`for (const name of ['terminal', 'markdown', 'notebook', 'dom']) Object.assign(window, await import('/page/' + name + '.js'))`)
+	b.exec(`for (const name of ['terminal', 'markdown', 'notebook', 'vendor/preact']) Object.assign(window, await import('/page/' + name + '.js'))
+		window.drawn = (content) => { const box = document.createElement('div'); render(content, box); return box }`)
 	const (
 		screen  = "terminalLines(%s).map(line => line.map(run => run.style ? `{${run.style}:${run.text}}` : run.text).join('')).join('|')"
-		html    = "el('div', null, markdown(%s)).innerHTML"
-		code    = "el('div', null, markdown(%s)).querySelector('pre').textContent"
+		html    = "drawn(markdown(%s)).innerHTML"
+		code    = "drawn(markdown(%s)).querySelector('pre').textContent"
 		address = "serverAddress(%s)?.url ?? ''"
 	)
 	for _, c := range []struct{ script, input, want string }{

@@ -14,14 +14,27 @@ declare global {
 
   type Topic = 'fleet' | 'pools' | 'tenants' | 'tasks' | 'events' | 'link';
 
-  type Store = Omit<import('./page/store.js').Store, 'self' | 'pools' | 'tenants' | 'events' | 'draft' | 'conversation'> & {
+  type Store = Omit<import('./page/store.js').Store, 'self' | 'pools' | 'tenants' | 'events' | 'draft' | 'submitted' | 'conversation'> & {
     self: Api<'Self'>;
     pools: Api<'Pool'>[];
     tenants: Api<'Tenant'>[];
     events: Api<'Event'>[];
     draft: Record<string, string> | null;
+    submitted: Api<'Task'> | null;
+    map?: import('./page/map.js').MapCanvas;
     conversation: any;
   };
+
+  /** A GPU as fleet.js keeps it. A slice's use is in percent, or -1. */
+  interface FleetGPU {
+    n: number;
+    host: number;
+    model: Api<'MapModel'>;
+    health: string;
+    state: string;
+    kept: Api<'Kept'> | undefined;
+    slices: { task: number; tenant: string; use: number }[];
+  }
 
   /** Where the user is. title and tools are the elements of the row above the view. */
   interface Place {

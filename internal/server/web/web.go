@@ -110,7 +110,7 @@ func assetName(p string) string {
 	}
 	view, rest, hasRest := strings.Cut(strings.TrimPrefix(p, "/"), "/")
 	switch view {
-	case "", "models", "chat", "usage", "submit", "keys", "bookings", "pools", "tenants", "events":
+	case "", "models", "chat", "usage", "submit", "keys", "bookings", "pools", "tenants", "teams", "events":
 		if !hasRest {
 			return "index.html"
 		}

@@ -1,62 +1,57 @@
+// @ts-check
 // What happens, in words, newest first.
-import { el, fill, link } from './dom.js';
+import { h } from './vendor/preact.js';
+import { useEffect, useRef, useState } from './vendor/hooks.js';
 import { matcher } from './filters.js';
 import { history } from './net.js';
 import { eventsLost, isMilestone } from './taskdetails.js';
+import { link } from './ui.js';
+import { useTopics, view } from './view.js';
 import { clock, count } from './words.js';
 
-const shown = 200;
+const maxShown = 200;
+const maxLoaded = 2000;
+const redrawEvery = 250; // ms; nobody reads faster, whatever comes
 
-export function events(root, store, at) {
-  let filters = at.filters, still = false, timer = null, drawn = 0, past = null, skipped = false;
-  const list = el('ol', { class: 'card told all', 'aria-label': 'Events, newest first' });
-  const says = el('span', { class: 'dim', role: 'status' });
-  const lacks = el('p', { class: 'dim' });
-  const pause = el('button', { 'data-key': 'pause', 'aria-pressed': 'false', onclick: () => {
-    still = !still;
-    pause.textContent = still ? 'Resume' : 'Pause';
-    pause.setAttribute('aria-pressed', String(still));
-    if (!still) render();
-  } }, 'Pause');
-  fill(root, el('div', { class: 'tools row' }, pause, says), lacks, list);
+export const events = view(Events);
 
-  // loadPast needs the map, which says where the stream stands.
-  async function loadPast() {
-    past = [];
-    try {
-      skipped = store.fleet.seq > 10 * shown;
-      past = await history(0, Math.max(store.fleet.seq - 10 * shown, 0));
-      render();
-    } catch (e) { says.textContent = e.message; }
-  }
+/** @param {ViewProps} props */
+function Events({ store, filters }) {
+  const [frozen, freeze] = useState(/** @type {Api<'Event'>[] | null} */ (null));
+  const [past, setPast] = useState({ events: /** @type {Api<'Event'>[]} */ ([]), skipped: false, loaded: false, fault: '' });
+  const searches = Boolean(filters.q || filters.tenant);
+  useTopics(store, ['events', 'fleet'], undefined, redrawEvery);
 
-  function render() {
-    timer = null;
-    drawn = performance.now();
-    const match = matcher(filters.q);
-    const out = [];
-    const received = [...past ?? [], ...store.events.filter((ev) => ev.seq > (past?.at(-1)?.seq ?? 0))];
-    const known = received.filter(isMilestone);
-    for (let i = known.length - 1; i >= 0 && out.length < shown; i--) {
-      const ev = known[i];
-      if (filters.tenant && ev.tenant !== filters.tenant) continue;
-      if (match && !match(`${ev.text} ${ev.kind} #${ev.task || ''} ${ev.tenant || ''}`)) continue;
-      out.push(el('li', null, el('time', { datetime: ev.at }, clock(ev.at, true)),
-        ev.task ? link('/tasks/' + ev.task, { 'data-key': 'ev' + ev.seq }, `#${ev.task} of ${ev.tenant}`) : el('span', { class: 'dim' }, ev.kind.split('.')[0]), el('span', null, ev.text)));
-    }
-    fill(list, out.length ? out : el('li', { class: 'dim' }, known.length ? 'No event matches the filters.' : 'No recent events.'));
-    says.textContent = `${count(out.length, 'event')}, newest first`;
-    lacks.textContent = received.some((ev) => ev.kind === 'gap') ? `Earlier events are no longer kept. ${eventsLost}`
-      : skipped || out.length === shown ? 'Earlier events are not shown here. gpupool events lists all that are kept.' : '';
-  }
+  // The map says where the stream stands. A search covers all events that the server keeps.
+  const asked = useRef(0);
+  useEffect(() => {
+    if (!store.loaded) return;
+    const request = ++asked.current;
+    const after = searches ? 0 : Math.max(store.fleet.seq - maxLoaded, 0);
+    setPast((old) => ({ ...old, loaded: false }));
+    history(0, after).then((loaded) => { if (request === asked.current) setPast({ events: loaded, skipped: after > 0, loaded: true, fault: '' }); },
+      (error) => setPast((old) => ({ ...old, fault: error.message })));
+  }, [store.loaded, searches]);
 
-  return {
-    // Four times a second is as fast as anyone reads, whatever comes.
-    update(topics) {
-      if (!past && store.loaded) loadPast();
-      if (topics.has('events') && !still) timer ??= setTimeout(render, Math.max(0, 250 - (performance.now() - drawn)));
-    },
-    filter(f) { filters = f; render(); },
-    close() { clearTimeout(timer); },
-  };
+  const received = [...past.events, ...(frozen ?? store.events).filter((event) => event.seq > (past.events.at(-1)?.seq ?? 0))];
+  const match = matcher(filters.q);
+  const shown = [...received.reverse().values().filter((event) => isMilestone(event) && (!filters.tenant || event.tenant === filters.tenant)
+    && (!match || match(`${event.text} ${event.kind} #${event.task || ''} ${event.tenant || ''}`))).take(maxShown)];
+  const nothing = !past.loaded ? 'Reading the events…' : searches ? 'No event matches the filters.' : 'No recent events.';
+  return [
+    h('div', { class: 'tools row' },
+      h('button', { 'data-key': 'pause', 'aria-pressed': Boolean(frozen), onClick: () => freeze(frozen ? null : [...store.events]) },
+        frozen ? 'Resume' : 'Pause'),
+      h('span', { class: 'dim', role: 'status' }, past.fault || `${count(shown.length, 'event')}, newest first`)),
+    h('p', { class: 'dim' }, received.some((event) => event.kind === 'gap') ? `Earlier events are no longer kept. ${eventsLost}`
+      : (past.skipped || shown.length === maxShown) && 'Earlier events are not shown here. gpupool events lists all that are kept.'),
+    h('ol', { class: 'card told all', 'aria-label': 'Events, newest first' }, shown.length ? shown.map(line) : h('li', { class: 'dim' }, nothing)),
+  ];
+}
+
+/** @param {Api<'Event'>} event */
+function line({ seq, at, task, tenant, kind, text }) {
+  return h('li', { key: seq }, h('time', { dateTime: at }, clock(at, true)),
+    task ? link(`/tasks/${task}`, { 'data-key': `ev${seq}` }, `#${task} of ${tenant}`) : h('span', { class: 'dim' }, kind.split('.')[0]),
+    h('span', null, text));
 }

@@ -14,7 +14,7 @@ import { idempotencyKey } from './net.js';
  *   Returns the body of an update: those of the values whose controls were edited, and what the form saw of them.
  */
 
-/** @typedef {(entries: Entries, submission: Submission) => unknown} Send */
+/** @typedef {(entries: Entries, submission: Submission) => Promise<any>} Send */
 
 /**
  * @typedef {object} FormProps
@@ -162,8 +162,18 @@ export function field(label, control, hint) { return h(Field, { key: control.pro
 function Field({ label, control, hint }) {
   const fault = useContext(faultContext);
   const invalid = fault?.control && fault.control === control.props.name;
-  return h('label', { class: 'field' }, h('span', null, label), cloneElement(control, { 'aria-invalid': invalid ? 'true' : undefined }),
-    hint && h('small', null, hint), invalid && faultMessage(fault.text));
+  const content = [
+    h('span', null, label), cloneElement(control, { 'aria-invalid': invalid ? 'true' : undefined }),
+    hint && h('small', null, hint), invalid && faultMessage(fault.text),
+  ];
+  // A component may have several controls, and a label only one.
+  return typeof control.type === 'string' ? h('label', { class: 'field' }, content)
+    : h('div', { class: 'field', role: 'group', 'aria-label': label }, content);
+}
+
+/** @param {string} name @param {string} text @param {boolean} defaultChecked */
+export function checkbox(name, text, defaultChecked) {
+  return h('label', { class: 'check' }, h('input', { name, type: 'checkbox', defaultChecked }), text);
 }
 
 /**

@@ -1,6 +1,8 @@
+// @ts-check
 // Keys. Single letters can be turned off, for those who speak to their computer or whose
 // keyboard shortcuts are taken; none of them works while one types.
-import { el } from './dom.js';
+import { h } from './vendor/preact.js';
+import { showDialog } from './dialogs.js';
 import { go, here, linkTo, views } from './place.js';
 import { remember, remembered } from './session.js';
 
@@ -11,24 +13,26 @@ const rows = [
 ];
 
 export function showHelp() {
-  const before = document.activeElement;
-  const d = el('dialog', { 'aria-labelledby': 'helptitle', onclose: () => { d.remove(); before?.focus?.(); } },
-    el('h2', { id: 'helptitle' }, 'Keys'),
-    el('dl', { class: 'keys' }, rows.map(([k, what]) => [el('dt', null, k.split(' ').map((x) => [el('kbd', null, x), ' '])), el('dd', null, what)])),
-    el('label', { class: 'check' }, el('input', { type: 'checkbox', checked: enabled(), onchange: (e) => remember('keys', e.target.checked ? 'on' : 'off') }), ' enable single-key shortcuts'),
-    el('form', { method: 'dialog', class: 'row end' }, el('button', { class: 'main' }, 'Close')));
-  document.body.append(d);
-  d.showModal();
+  const onChange = (/** @type {{currentTarget: HTMLInputElement}} */ event) => remember('keys', event.currentTarget.checked ? 'on' : 'off');
+  showDialog(() => [
+    h('h2', { id: 'dialogtitle' }, 'Keys'),
+    h('dl', { class: 'keys' }, rows.map(([key, what]) => [h('dt', null, key.split(' ').map((x) => [h('kbd', null, x), ' '])), h('dd', null, what)])),
+    h('label', { class: 'check' }, h('input', { type: 'checkbox', defaultChecked: enabled(), onChange }), ' enable single-key shortcuts'),
+    h('form', { method: 'dialog', class: 'row end' }, h('button', { class: 'main' }, 'Close')),
+  ]);
 }
+
+/** @param {string} selector */
+function click(selector) { /** @type {HTMLElement | null} */ (document.querySelector(selector))?.click(); }
 
 function enabled() { return remembered('keys', 'on') !== 'off'; }
 
 // keys listens until the function that it returns is called.
 export function keys() {
   let led = -Infinity; // when g was pressed
-  const onKey = (e) => {
-    const typing = e.target.closest?.('input, textarea, select, [contenteditable]');
-    if (e.key === 'Escape' && typing) { e.target.blur(); return; }
+  const onKey = (/** @type {KeyboardEvent} */ e) => {
+    const typing = e.target instanceof HTMLElement && e.target.closest('input, textarea, select, [contenteditable]') && e.target;
+    if (e.key === 'Escape' && typing) { typing.blur(); return; }
     if (typing || e.ctrlKey || e.metaKey || e.altKey || document.querySelector('dialog[open]') || !enabled()) return;
     const leading = performance.now() - led < 1500;
     led = -Infinity;
@@ -38,7 +42,7 @@ export function keys() {
       return;
     }
     const act = { g: () => { led = performance.now(); }, '/': () => document.getElementById('search')?.focus(), '?': showHelp,
-      d: () => document.querySelector('.theme')?.click(), t: () => document.querySelector('.astable')?.click() }[e.key];
+      d: () => click('.theme'), t: () => click('.astable') }[e.key];
     if (act) { e.preventDefault(); act(); }
   };
   document.addEventListener('keydown', onKey);

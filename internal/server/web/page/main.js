@@ -1,16 +1,17 @@
+// @ts-check
 // Signs the user in, and then shows the frame.
+import { h, render } from './vendor/preact.js';
 import { eraseChats, fetchChat, offerChats, ownerOf } from './chatstore.js';
-import { el, fill } from './dom.js';
 import { Frame } from './frame.js';
 import { call } from './net.js';
 import { askOtherTabs, joinTabs } from './othertabs.js';
 import { current, forget, keep } from './session.js';
 import { signIn } from './signin.js';
-import { Store } from './store.js';
+import { Store as ServerStore } from './store.js';
 
-const app = document.getElementById('app');
-let frame = null;
-let store = null;
+const app = /** @type {HTMLElement} */ (document.getElementById('app'));
+/** @type {Store | null} */
+let shown = null; // the store of the frame, while there is one
 
 // useLink exchanges the single-use token of gpupool open or OIDC. It is in the fragment, which is sent to no server, and
 // is removed from the history at once.
@@ -23,11 +24,12 @@ async function useLink() {
 }
 
 function close() {
-  frame?.close();
-  store?.close();
-  frame = store = null;
+  render(null, app);
+  shown?.close();
+  shown = null;
 }
 
+/** @param {string} [why] */
 function signOut(why) {
   close();
   forget();
@@ -40,32 +42,36 @@ async function begin() {
   try {
     byLink = await useLink();
   } catch (error) {
-    return signIn(app, begin, error.message);
+    return signIn(app, begin, /** @type {Fault} */ (error).message);
   }
   if (!current()) return signIn(app, begin);
-  store = new Store();
+  const store = /** @type {Store} */ (new ServerStore());
   try {
     await store.open();
   } catch (error) {
-    if (error.status === 401) return signOut(error.message);
-    return fill(app, el('main', { id: 'main', class: 'gate' }, el('h1', null, 'gpupool'), el('p', { role: 'alert' }, error.message),
-      el('button', { class: 'main', onclick: begin }, 'Try again')));
+    const { status, message } = /** @type {Fault} */ (error);
+    if (status === 401) return signOut(message);
+    return render(h('main', { id: 'main', class: 'gate' }, h('h1', null, 'gpupool'), h('p', { role: 'alert' }, message),
+      h('button', { class: 'main', onClick: begin }, 'Try again')), app);
   }
   if (store.self.role === 'inference') return signOut('That is an inference key, which can only call models.');
-  frame = new Frame(app, store);
-  if (byLink) fetchChat(ownerOf(store.self), () => store?.conversation?.restore());
-  window.gpupool = { store, frame }; // Tests and benchmarks read these.
+  close(); // Another sign-in may have ended meanwhile.
+  shown = store;
+  render(h(Frame, { store }), app);
+  if (byLink) fetchChat(ownerOf(store.self), () => shown?.conversation?.restore());
+  Object.assign(window, { gpupool: { store } }); // Tests and benchmarks read it.
 }
 
-addEventListener('gpupool:signedout', (event) => { if (frame) signOut(event.detail); });
+addEventListener('gpupool:signedout', (event) => { if (shown) signOut(/** @type {CustomEvent} */ (event).detail); });
 addEventListener('gpupool:left', () => {
-  const owner = frame && ownerOf(store.self);
-  if (frame) signOut();
+  const owner = shown && ownerOf(shown.self);
+  if (shown) signOut();
   eraseChats(owner);
 });
 // A link that is pasted into this tab changes only the fragment, so nothing loads again.
 addEventListener('hashchange', () => { if (location.hash.startsWith('#in=')) begin(); });
 
+app.replaceChildren(); // It says why no script could run.
 joinTabs();
 offerChats();
 if (!current() && !/^#(in|oidc)=/.test(location.hash)) askOtherTabs(begin);

@@ -1,47 +1,30 @@
-// The map of all GPUs: a canvas as large as the window, on a page as long as the cluster.
+// The map of all GPUs: a canvas as large as the window, on a page as long as the cluster. gpumap.js draws what is around it.
 import { keptText } from './kept.js';
-import { el, fill } from './dom.js';
 import { held, profile, stateOf } from './fleet.js';
-import { matcher } from './filters.js';
-import { gpuPanel } from './gpupanel.js';
-import { gpuTable } from './gputable.js';
-import { draw, legend, palette, sample } from './mapdraw.js';
+import { draw, palette } from './mapdraw.js';
 import { hit, layout, place, sizeFor, sizes, tile, visible } from './maplayout.js';
-import { setFilters } from './place.js';
-import { count, num, useWord } from './words.js';
+import { num, useWord } from './words.js';
 
-export function map(root, store, at) { return new MapView(root, store, at.filters); }
-
-class MapView {
-  constructor(root, store, filters) {
+export class MapCanvas {
+  // select gets the number of a GPU, or null. setTip gets the lines and the style of the tooltip, or null.
+  constructor(sheet, store, { select, setTip }) {
     this.store = store;
-    this.root = root;
-    this.filters = filters;
-    this.canvas = el('canvas', { 'aria-hidden': 'true' });
-    this.sheet = el('div', { class: 'sheet', tabindex: '0', role: 'application', 'aria-label': 'Map of GPUs', 'aria-describedby': 'maphelp', 'data-key': 'map' }, this.canvas);
-    this.tip = el('div', { class: 'tip', 'aria-hidden': 'true', hidden: true });
-    this.count = el('span', { class: 'dim', role: 'status' });
-    this.legend = el('ul', { class: 'legend', 'aria-label': 'Legend' });
-    this.box = el('div', { class: 'mapbox' });
-    this.panel = gpuPanel(store, () => this.select(null));
-    fill(root, el('div', { class: 'tools' }, this.count, this.sizeChoice(), this.tableButton()), this.legend,
-      el('p', { class: 'unseen', id: 'maphelp' }, 'Arrow keys move from GPU to GPU, Enter shows one, t shows all of them as a table.'),
-      el('div', { class: 'split' }, this.box, this.panel.element));
-    this.mount();
+    this.sheet = sheet;
+    this.canvas = sheet.firstChild;
+    this.onSelect = select;
+    this.setTip = setTip;
     this.off = [];
     this.listen(window, 'scroll', () => this.redraw(), { passive: true });
     this.listen(window, 'resize', () => this.relayout());
-    this.listen(window, 'gpupool:theme', () => this.recolour());
-    this.listen(matchMedia('(prefers-color-scheme: dark)'), 'change', () => this.recolour());
     this.listen(this.sheet, 'pointermove', (e) => this.hover(e));
-    this.listen(this.sheet, 'pointerleave', () => { this.tip.hidden = true; });
+    this.listen(this.sheet, 'pointerleave', () => setTip(null));
     this.listen(this.sheet, 'click', (e) => this.select(this.under(e)));
     this.listen(this.sheet, 'keydown', (e) => this.key(e));
     this.listen(this.sheet, 'focus', () => this.redraw());
     this.listen(this.sheet, 'blur', () => this.redraw());
     this.observer = new ResizeObserver(() => this.relayout());
-    this.observer.observe(this.box);
-    document.body.append(this.tip);
+    this.observer.observe(sheet.parentElement);
+    this.recolour();
   }
 
   listen(target, name, f, o) {
@@ -49,86 +32,28 @@ class MapView {
     this.off.push(() => target.removeEventListener(name, f, o));
   }
 
-  sizeChoice() {
-    const s = el('select', { 'aria-label': 'Size of GPUs', 'data-key': 'size', onchange: (e) => setFilters({ size: e.target.value }) },
-      el('option', { value: '' }, 'automatic size'), Object.entries(sizes).map(([k, v]) => el('option', { value: k }, v.name)));
-    s.value = this.filters.size || '';
-    return s;
-  }
-
-  tableButton() {
-    this.button = el('button', { class: 'astable', 'data-key': 'astable', onclick: () => setFilters({ as: this.filters.as === 'table' ? 'map' : 'table' }) });
-    return this.button;
-  }
-
-  // mount puts the map or the table into the box.
-  mount() {
-    const asTable = this.filters.as === 'table';
-    this.button.textContent = asTable ? 'Show as map' : 'Show as table';
-    this.legend.hidden = asTable;
-    this.table = asTable ? gpuTable(this.store, (g) => this.select(g)) : null;
-    fill(this.box, asTable ? this.table.element : this.sheet);
-    this.recolour();
-  }
-
   recolour() {
     this.colours = palette(document.documentElement);
-    fill(this.legend, legend.map((x) => el('li', null, sample(this.colours, x), ' ' + x[0])));
     this.redraw();
   }
 
-  filter(filters) {
-    const remount = (filters.as === 'table') !== (this.filters.as === 'table');
-    this.filters = filters;
-    if (remount) this.mount();
+  // show takes the GPUs that pass the filters, or null if all do.
+  show({ passed, size, selected }) {
+    Object.assign(this, { passed, size, selected });
     this.relayout();
-  }
-
-  update(topics) {
-    if (!topics.has('fleet')) return;
-    const fleet = this.store.fleet;
-    if (fleet.shape !== this.shape) this.relayout();
-    else if (this.pass) this.relayoutSoon(); // who passes the filter may have changed
-    else if (this.table) this.relayoutSoon();
-    this.redraw();
-    this.panel.update();
-  }
-
-  relayoutSoon() {
-    this.soon ??= setTimeout(() => { this.soon = null; this.relayout(); }, 1000);
-  }
-
-  // passing makes the test that the filters ask for, or null when all pass.
-  passing() {
-    const { q, tenant, pool, state } = this.filters;
-    const match = matcher(q);
-    const fleet = this.store.fleet;
-    if (!match && !tenant && !pool && !state) return null;
-    return (g) => {
-      const h = fleet.hosts[g.host];
-      if (pool && h.pool !== pool) return false;
-      if (tenant && !g.slices.some((s) => s.tenant === tenant)) return false;
-      if (state && stateOf(fleet, g) !== state) return false;
-      return !match || match(`gpu ${g.n} ${h.name} ${h.pool} ${g.model.name} ${g.slices.map((s) => `${s.tenant} #${s.task} ${s.task}`).join(' ')}`);
-    };
   }
 
   relayout() {
     const fleet = this.store.fleet;
     this.shape = fleet.shape;
-    this.pass = this.passing();
-    this.passed = this.pass ? new Set(fleet.gpus.filter(this.pass)) : null;
-    const n = this.passed ? this.passed.size : fleet.gpus.length;
-    this.count.textContent = this.passed ? `${num(n)} of ${count(fleet.gpus.length, 'GPU')} match the filters` : `${count(fleet.gpus.length, 'GPU')} on ${count(fleet.hosts.filter((h) => h.name).length, 'host')}`;
-    if (this.table) { this.table.show(this.passed ? fleet.gpus.filter((g) => this.passed.has(g)) : fleet.gpus); return; }
-    const width = this.box.clientWidth;
-    this.layout = layout(fleet, width, sizes[this.filters.size] ? this.filters.size : sizeFor(fleet.gpus.length), (h) => !this.passed || h.gpus.some((g) => this.passed.has(g)));
+    const size = sizes[this.size] ? this.size : sizeFor(fleet.gpus.length);
+    this.layout = layout(fleet, this.sheet.parentElement.clientWidth, size, (h) => !this.passed || h.gpus.some((g) => this.passed.has(g)));
     this.sheet.style.height = Math.max(this.layout.height, 80) + 'px';
     this.redraw();
   }
 
   redraw() {
-    if (this.waiting || this.table) return;
+    if (this.waiting) return;
     this.waiting = true;
     requestAnimationFrame(() => { this.waiting = false; this.paint(); });
   }
@@ -136,7 +61,7 @@ class MapView {
   // paint draws what the window shows. The canvas is as large as the window and sticks to
   // it while one scrolls, up to the end of the sheet.
   paint() {
-    if (!this.layout || this.table) return;
+    if (!this.layout) return;
     const top = this.sheet.getBoundingClientRect().top;
     const from = Math.min(Math.max(0, -top), Math.max(0, this.sheet.clientHeight - innerHeight));
     const scale = Math.min(devicePixelRatio || 1, 2), c = this.canvas, width = this.layout.width;
@@ -210,13 +135,11 @@ class MapView {
 
   hover(e) {
     const g = this.under(e);
-    this.tip.hidden = !g || e.pointerType === 'touch';
     this.sheet.style.cursor = g ? 'pointer' : '';
-    if (!g) return;
-    fill(this.tip, this.sentences(g).map((s, i) => el(i ? 'div' : 'strong', null, s)));
-    const w = this.tip.offsetWidth, h = this.tip.offsetHeight;
-    this.tip.style.left = Math.max(4, Math.min(e.clientX + 14, innerWidth - w - 8)) + 'px';
-    this.tip.style.top = (e.clientY + h + 24 > innerHeight ? e.clientY - h - 10 : e.clientY + 16) + 'px';
+    if (!g || e.pointerType === 'touch') return this.setTip(null);
+    // It opens towards the middle of the window, where there is room.
+    const side = (at, length, near, far) => (at < length / 2 ? { [near]: `${at + 14}px` } : { [far]: `${length - at + 10}px` });
+    this.setTip({ lines: this.sentences(g), style: { ...side(e.clientX, innerWidth, 'left', 'right'), ...side(e.clientY, innerHeight, 'top', 'bottom') } });
   }
 
   // sentences say of a GPU what its picture shows.
@@ -233,15 +156,13 @@ class MapView {
   }
 
   select(g) {
-    this.selected = g ? g.n : null;
     if (g) this.cursor = g.n;
-    this.panel.show(g);
-    this.relayout();
+    this.onSelect(g ? g.n : null);
   }
 
   key(e) {
     const move = { ArrowRight: 'x+', ArrowLeft: 'x-', ArrowDown: 'y+', ArrowUp: 'y-', Home: 'home', End: 'end' }[e.key];
-    if (e.key === 'Enter' && this.cursor != null) { e.preventDefault(); this.select(this.store.fleet.byNumber[this.cursor]); this.panel.focus(); return; }
+    if (e.key === 'Enter' && this.cursor != null) { e.preventDefault(); this.select(this.store.fleet.byNumber[this.cursor]); requestAnimationFrame(() => document.querySelector('.panel')?.focus()); return; }
     if (e.key === 'Escape') { this.select(null); return; }
     if (!move || !this.layout) return;
     e.preventDefault();
@@ -285,9 +206,5 @@ class MapView {
   close() {
     this.off.forEach((f) => f());
     this.observer.disconnect();
-    clearTimeout(this.soon);
-    this.tip.remove();
-    this.panel.close();
   }
 }
-

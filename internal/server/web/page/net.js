@@ -23,7 +23,7 @@ const here = (sentence) => sentence.replace(/\b(\d{4}-\d\d-\d\d) (\d\d:\d\d(?::\
     : t.toLocaleString('en-GB', { weekday: 'short', day: 'numeric', month: 'short', ...clock }).replace(',', '');
 });
 // Only these keys hold the server's sentences. Users' text, such as a command, must stay as it is.
-const sentenceKeys = new Set(['message', 'detail', 'sooner', 'text']);
+const sentenceKeys = new Set(['message', 'detail', 'sooner', 'text', 'borrowed', 'notice', 'warning', 'affects', 'problem', 'behind']);
 const localise = (value) => (typeof value === 'string' ? here(value) : Array.isArray(value) ? value.map(localise) : value);
 const parse = (json) => JSON.parse(json, (key, value) => (sentenceKeys.has(key) ? localise(value) : value));
 

@@ -37,7 +37,7 @@ export async function signOutEverywhere() {
   try {
     await call('/v1/session', { method: 'DELETE', token, keepalive: true });
   } catch (error) {
-    const fault = document.getElementById('fault');
-    if (fault && error.status !== 401) fault.textContent = `This browser has signed out, but the session stays valid until it expires: ${error.message}`;
+    const detail = `This browser has signed out, but the session stays valid until it expires: ${error.message}`;
+    if (error.status !== 401) dispatchEvent(new CustomEvent('gpupool:signoutfailed', { detail }));
   }
 }

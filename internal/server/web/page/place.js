@@ -15,10 +15,14 @@ export const views = [
   { path: '/bookings', name: 'Bookings', key: 'c', menu: true, filters: [] },
   { path: '/pools', name: 'Pools', key: 'p', menu: true, filters: ['q'] },
   { path: '/tenants', name: 'Tenants', key: 't', menu: true, filters: ['q'] },
+  { path: '/teams', name: 'Teams', key: 'o', menu: true, filters: ['q'] },
   { path: '/events', name: 'Events', key: 'e', menu: true, filters: ['q', 'tenant'] },
 ];
 
-// here returns the view, its filters, and the task or model whose page it is.
+/**
+ * here returns the view, its filters, and the task or model whose page it is.
+ * @returns {{view: {path: string, name: string, parent?: string, filters: string[], states?: string[]}, task?: number, filters: Filters}}
+ */
 export function here() {
   const path = location.pathname;
   const filters = Object.fromEntries(new URLSearchParams(location.search));

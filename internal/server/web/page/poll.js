@@ -1,11 +1,17 @@
-// Keeps a view current by asking the server again.
-import { el } from './dom.js';
+// @ts-check
+// Asks the server again and again. Components use it through usePoll in view.js.
 
-// poll passes the result of load to show: at once, and then every so many milliseconds while the tab is visible. It
-// returns the element that shows a failure, and functions to ask now, to ask unless it is busy or resting, and to stop.
+/**
+ * poll passes the result of load to show, or its error to fail: at once, and then every so many milliseconds while the tab is
+ * visible. It returns functions to ask now, to ask unless it is busy or resting, and to stop.
+ * @template T
+ * @param {number} every
+ * @param {() => Promise<T>} load
+ * @param {(value: T) => void} show
+ * @param {(error: Fault) => void} fail
+ */
 export function poll(every, load, show, fail) {
-  const fault = el('p', { role: 'alert', class: 'fault banner' });
-  let timer = null;
+  let timer = 0;
   let latest = 0; // An answer is dropped if a later request has been made.
   let restUntil = 0;
   let closed = false;
@@ -20,26 +26,23 @@ export function poll(every, load, show, fail) {
     if (closed || request !== latest) return;
     const rest = Math.min(5 * (performance.now() - began), 20000); // A slow server is asked less often.
     restUntil = performance.now() + rest;
-    timer = setTimeout(() => { if (!document.hidden) now(); }, Math.max(result.reason ? Math.min(every, 3000) : every, rest));
-    const message = result.reason?.message ?? '';
-    if (fault.textContent !== message) fault.textContent = message;
-    fault.classList.toggle('unreachable', result.reason?.code === 'unreachable');
-    if (result.reason) fail?.(result.reason);
+    timer = setTimeout(whileVisible, Math.max(result.status === 'rejected' ? Math.min(every, 3000) : every, rest));
+    if (result.status === 'rejected') fail(result.reason);
     else show(result.value);
   }
 
-  const onVisible = () => { if (!document.hidden) now(); };
-  document.addEventListener('visibilitychange', onVisible);
+  function whileVisible() { if (!document.hidden) now(); }
+
+  document.addEventListener('visibilitychange', whileVisible);
   queueMicrotask(now);
   return {
-    fault,
-    setInterval(ms) { every = ms; },
+    setInterval(/** @type {number} */ ms) { every = ms; },
     now,
     soon() { if (performance.now() > restUntil) now(); },
     close() {
       closed = true;
       clearTimeout(timer);
-      document.removeEventListener('visibilitychange', onVisible);
+      document.removeEventListener('visibilitychange', whileVisible);
     },
   };
 }

@@ -1,76 +1,96 @@
+// @ts-check
 // Pools: how much they have, who waits, what they lend, and their mode.
-import { bar, el, fill, link, table } from './dom.js';
-import { sure } from './dialog.js';
+import { h } from './vendor/preact.js';
+import { useState } from './vendor/hooks.js';
+import { sure } from './dialogs.js';
 import { matcher } from './filters.js';
 import { totals } from './fleet.js';
+import { options } from './forms.js';
 import { call } from './net.js';
+import { address } from './place.js';
 import { mayRun } from './roles.js';
+import { badge, bar, facts, link, table } from './ui.js';
+import { useTopics, useUpdate, view } from './view.js';
 import { clock, count, num, percent, span } from './words.js';
 
-export function pools(root, store, at) {
-  let filters = at.filters, says = '', timer = null;
+/** @typedef {Api<'Pool'>} Pool */
+/** @typedef {Api<'PoolMode'>['mode']} Mode */
 
-  function render() {
-    timer = null;
-    if (root.contains(document.activeElement) && document.activeElement.tagName === 'SELECT') return later(); // do not pull a list from under a hand
-    const match = matcher(filters.q);
-    const list = store.pools.filter((p) => !match || match(p.name));
-    fill(root, el('p', { role: 'status', class: 'tools dim' }, says || count(list.length, 'pool')),
-      el('div', { class: 'cards' }, list.map((p) => card(p, totals(store.fleet, p.name), mayRun(store.self) ? setMode : null))));
-  }
+/** @type {Record<Mode, string>} */
+const modes = {
+  static: 'Whole, exclusive GPUs. Running tasks keep their allocation.',
+  shadow: 'Like static, but reports what dynamic would do.',
+  dynamic: 'MIG slices and fractional GPUs. Idle GPUs may be reclaimed.',
+};
 
-  function later() { timer ??= setTimeout(render, 2000); }
+export const pools = view(Pools);
 
-  async function setMode(p, mode) {
-    const what = { static: 'Whole, exclusive GPUs. Running tasks keep their allocation.', shadow: 'Like static, but reports what dynamic would do.', dynamic: 'MIG slices and fractional GPUs. Idle GPUs may be reclaimed.' }[mode] || '';
-    if (!await sure(`Set pool ${p.name} to ${mode}?`, what, 'Set mode')) return render(); // the choice shows again what is in force
-    try {
-      const now = await call(`/v1/pools/${encodeURIComponent(p.name)}/mode`, { method: 'PUT', body: { mode } });
-      says = `Pool ${now.name} is ${now.mode}.`;
+/** @param {ViewProps} props */
+function Pools({ store, filters }) {
+  const [outcome, setOutcome] = useState('');
+  const update = useUpdate();
+  useTopics(store, ['pools']);
+  useTopics(store, ['fleet'], undefined, 2000);
+
+  /** @param {Pool} pool @param {Mode} mode */
+  async function setMode(pool, mode) {
+    if (await sure(`Set pool ${pool.name} to ${mode}?`, modes[mode], 'Set mode')) {
+      /** @type {Api<'PoolMode'>} */
+      const body = { mode, expected: { mode: pool.mode } };
+      await call(`/v1/pools/${encodeURIComponent(pool.name)}/mode`, { method: 'PUT', body })
+        .then((now) => setOutcome(`Pool ${now.name} is ${now.mode}. ${now.affects ?? ''}`), (error) => setOutcome(error.message));
       await store.loadPools();
-    } catch (e) { says = e.message; }
-    render();
+    }
+    update(); // The choice shows again what is in force.
   }
 
-  return {
-    update(topics) { if (topics.has('pools')) render(); else if (topics.has('fleet')) later(); },
-    filter(f) { filters = f; render(); },
-    close() { clearTimeout(timer); },
-  };
-}
-
-const modes = ['static', 'shadow', 'dynamic'];
-
-function card(p, t, setMode) {
-  const share = (n) => (p.gpus ? n / p.gpus : 0);
-  const facts = [
-    ['GPUs', num(p.gpus)], ['held', `${num(p.held_gpus)}, ${Math.round(100 * share(p.held_gpus))}%`], ['free', num(p.free_gpus)], ['kept', p.kept_gpus], ['unusable', num(p.unusable)],
-    ['hosts', num(p.hosts)], ['running', num(p.running)], ['idle tasks', num(p.idle)], ['parked', num(p.parked)],
-    ['queued', p.capacity ? `${num(p.waiting)} of ${num(p.capacity)}` : num(p.waiting)],
-    ['utilisation', t.known > 0 ? percent(t.busyGPUs / t.known) : 'unknown'],
-    ['reserve', p.reserve_gpus ? num(p.reserve_gpus) + ' GPUs' : ''], ['borrows from', (p.borrow_from || []).join(', ')], ['queue TTL', p.ttl],
+  const match = matcher(filters.q);
+  const list = store.pools.filter((pool) => !match || match(pool.name));
+  return [
+    h('p', { role: 'status', class: 'tools dim' }, outcome || store.pools.length > 0 && count(list.length, 'pool')),
+    h('div', { class: 'cards' }, list.map((pool) => poolCard(pool, totals(store.fleet, pool.name), mayRun(store.self) && h('select', {
+      'aria-label': `Mode of pool ${pool.name}`,
+      'data-key': `mode${pool.name}`,
+      'data-do': 'mode',
+      value: pool.mode,
+      onChange: (/** @type {{currentTarget: HTMLSelectElement}} */ event) => setMode(pool, /** @type {Mode} */ (event.currentTarget.value)),
+    }, options(Object.keys(modes)))))),
   ];
-  return el('section', { class: 'card', 'aria-label': 'Pool ' + p.name },
-    el('div', { class: 'row' }, el('h2', null, link('/?pool=' + encodeURIComponent(p.name), { 'data-key': 'pool' + p.name }, p.name)), el('span', { class: 'badge mode' }, p.mode),
-      setMode ? modeChoice(p, setMode) : null),
-    bar([{ share: share(Math.max(0, p.held_gpus - t.idle)), class: 'held', name: 'allocated' }, { share: share(Math.min(t.idle, p.held_gpus)), class: 'idle', name: 'allocated but idle' }, { share: share(p.unusable), class: 'bad', name: 'unusable' }]),
-    el('dl', { class: 'facts tight' }, facts.filter(([, v]) => v !== '' && v != null).map(([k, v]) => [el('dt', null, k), el('dd', null, v)])),
-    p.fallback ? el('p', { class: 'note' }, `Automatic fallback to static: ${p.fallback}`) : null,
-    p.mode_why ? el('p', { class: 'dim' }, `${p.mode} since ${clock(p.mode_since)}, set by ${p.mode_by}: ${p.mode_why}`) : null,
-    p.mode_log?.length ? el('details', null, el('summary', { 'data-key': 'log' + p.name }, 'Moves before the fallback'), el('ul', null, p.mode_log.map((x) => el('li', null, x)))) : null,
-    p.shadow ? el('p', { class: 'dim' }, p.shadow.sentence) : null,
-    p.warning ? el('p', { class: 'note' }, `Note: ${p.warning}.`) : null,
-    p.lent?.length ? table('Lent by ' + p.name, loans, p.lent, '') : null);
 }
 
-function modeChoice(p, setMode) {
-  const s = el('select', { 'aria-label': `Mode of pool ${p.name}`, 'data-key': 'mode' + p.name, 'data-do': 'mode', onchange: (e) => { e.target.blur(); setMode(p, e.target.value); } },
-    modes.map((m) => el('option', { value: m }, m)));
-  s.value = p.mode;
-  return s;
+/** @param {Pool} pool @param {ReturnType<typeof totals>} sum @param {Content} modeChoice */
+function poolCard(pool, sum, modeChoice) {
+  const share = (/** @type {number} */ n) => (pool.gpus ? n / pool.gpus : 0);
+  return h('section', { class: 'card', key: pool.name, 'aria-label': `Pool ${pool.name}` },
+    h('div', { class: 'row' }, h('h2', null, link(address('/', { pool: pool.name }), { 'data-key': `pool${pool.name}` }, pool.name)),
+      badge('mode', pool.mode), modeChoice),
+    bar([
+      { share: share(pool.held_gpus - sum.idle), class: 'held', name: 'allocated' },
+      { share: share(Math.min(sum.idle, pool.held_gpus)), class: 'idle', name: 'allocated but idle' },
+      { share: share(pool.unusable), class: 'bad', name: 'unusable' },
+    ]),
+    facts([
+      ['GPUs', num(pool.gpus)], ['held', `${num(pool.held_gpus)}, ${Math.round(100 * share(pool.held_gpus))}%`],
+      ['free', num(pool.free_gpus)], ['kept', pool.kept_gpus], ['unusable', num(pool.unusable)], ['hosts', num(pool.hosts)],
+      ['running', num(pool.running)], ['idle tasks', num(pool.idle)], ['parked', num(pool.parked)],
+      ['queued', pool.capacity ? `${num(pool.waiting)} of ${num(pool.capacity)}` : num(pool.waiting)],
+      ['utilisation', sum.known > 0 ? percent(sum.busyGPUs / sum.known) : 'unknown'],
+      ['reserve', pool.reserve_gpus && `${num(pool.reserve_gpus)} GPUs`], ['borrows from', pool.borrow_from?.join(', ')], ['queue TTL', pool.ttl],
+    ], 'tight'),
+    pool.fallback && h('p', { class: 'note' }, `Automatic fallback to static: ${pool.fallback}`),
+    pool.mode_why && h('p', { class: 'dim' }, `${pool.mode} since ${clock(pool.mode_since)}, set by ${pool.mode_by}: ${pool.mode_why}`),
+    !!pool.mode_log?.length
+      && h('details', null, h('summary', null, 'Moves before the fallback'), h('ul', null, pool.mode_log.map((move) => h('li', null, move)))),
+    pool.shadow && h('p', { class: 'dim' }, pool.shadow.sentence),
+    pool.warning && h('p', { class: 'note' }, `Note: ${pool.warning}.`),
+    !!pool.lent?.length && table(`Lent by ${pool.name}`, loanColumns, pool.lent));
 }
 
-const loans = [
-  { name: 'Lent to', cell: (l) => l.borrower }, { name: 'GPUs now', class: 'n', cell: (l) => num(l.gpus) }, { name: 'GPU hours', class: 'n', cell: (l) => num(l.gpu_hours) },
-  { name: 'Loans', class: 'n', cell: (l) => num(l.loans) }, { name: 'Reclaimed', class: 'n', cell: (l) => (l.called ? `${num(l.called)}, ${span(l.mean_s)} on average` : '0') },
+/** @type {import('./ui.js').Column<Api<'Loan'>>[]} */
+const loanColumns = [
+  { name: 'Lent to', cell: (loan) => loan.borrower },
+  { name: 'GPUs now', class: 'n', cell: (loan) => num(loan.gpus) },
+  { name: 'GPU hours', class: 'n', cell: (loan) => num(loan.gpu_hours) },
+  { name: 'Loans', class: 'n', cell: (loan) => num(loan.loans) },
+  { name: 'Reclaimed', class: 'n', cell: (loan) => (loan.called ? `${num(loan.called)}, ${span(loan.mean_s)} on average` : '0') },
 ];

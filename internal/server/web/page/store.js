@@ -13,6 +13,7 @@ export class Store {
     this.tenants = [];
     this.events = [];      // newest last
     this.draft = null;     // of the submit form
+    this.submitted = null; // the server's answer to it
     this.conversation = null;
     this.link = 'connecting';
     this.told = 0;         // events since the page was opened

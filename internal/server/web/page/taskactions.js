@@ -1,22 +1,36 @@
+// @ts-check
 // The buttons of a task or a sweep. The page offers only what the server would accept.
-import { ask, sure, textInput } from './dialog.js';
-import { el } from './dom.js';
+import { h } from './vendor/preact.js';
+import { ask, sure } from './dialogs.js';
+import { field, textInput } from './forms.js';
 import { call } from './net.js';
 import { address, go } from './place.js';
 import { mayRun } from './roles.js';
-import { askPriority, askTimeLimit } from './taskchange.js';
+import { askPriority, askTimeLimit, changeTask } from './taskchange.js';
 import { hasEnded } from './taskwords.js';
-import { field } from './widgets.js';
 import { count } from './words.js';
 
 export const stopping = 'A running task gets SIGTERM, and SIGKILL after its grace period.';
 
-// An action without a condition is offered if the server lists it as allowed.
+/** @typedef {Api<'Task'>} Task */
+/** @typedef {{refuse: (why: string) => void, done: () => void}} Outcome What follows an objection of the server, and a success. */
+
+/**
+ * @typedef {object} Action
+ * @property {string} name
+ * @property {string} text
+ * @property {(task: Task, self: Api<'Self'>, allowed: string[]) => unknown} [when] By default, if the server lists it as allowed.
+ * @property {string} [warning]
+ * @property {(task: Task, done: () => void) => void} [form]
+ * @property {boolean} [array]
+ */
+
+/** @type {Action[]} */
 const actions = [
   { name: 'hold', text: 'Hold', when: (task) => task.state === 'queued' && !task.held },
   { name: 'release', text: 'Release', when: (task) => task.state === 'queued' && task.held },
-  { name: 'limit', text: 'Time limit', when: (task) => !hasEnded(task), form: limitForm },
-  { name: 'priority', text: 'Priority', when: (task, self) => task.state === 'queued' && mayRun(self), form: priorityForm },
+  { name: 'limit', text: 'Time limit', when: (task) => !hasEnded(task), form: changeForm(askTimeLimit, 'max_runtime') },
+  { name: 'priority', text: 'Priority', when: (task, self) => task.state === 'queued' && mayRun(self), form: changeForm(askPriority, 'priority') },
   { name: 'park', text: 'Park', warning: 'The task is suspended, and its GPUs are lent to others until it is woken.' },
   { name: 'wake', text: 'Wake', when: (task) => task.state === 'parked' },
   { name: 'resize', text: 'Resize', form: resizeForm },
@@ -25,48 +39,57 @@ const actions = [
   { name: 'cancel', text: 'Stop', when: (task) => !hasEnded(task), warning: `The task is cancelled for good. ${stopping}` },
 ];
 
-export function changeTask(id, body) { return call(`/v1/tasks/${id}/change`, { method: 'POST', body }); }
+/**
+ * @param {typeof askPriority} form
+ * @param {'priority' | 'max_runtime'} key
+ * @returns {Action['form']}
+ */
+function changeForm(form, key) {
+  return ({ ...seen }, done) => form(`task ${seen.id}`, seen[key], (body, submission) => changeTask(seen, body, submission).then(done));
+}
 
-function limitForm(task, done) { askTimeLimit(`task ${task.id}`, task.max_runtime, (body) => changeTask(task.id, body).then(done)); }
-
-function priorityForm(task, done) { askPriority(`task ${task.id}`, task.priority, (body) => changeTask(task.id, body).then(done)); }
-
+/** @param {Task} task @param {() => void} done */
 function resizeForm(task, done) {
   ask(`Resize task ${task.id}`, [
-    el('p', null, 'It is resized in place if possible, and otherwise restarted, if it allows that.'),
+    h('p', null, 'It is resized in place if possible, and otherwise restarted, if it allows that.'),
     field('GPUs per member', textInput('gpus', { required: true }), '4, 0.5 or auto'),
   ], 'Resize the task', (body) => call(`/v1/tasks/${task.id}/resize`, { method: 'POST', body }).then(done));
 }
 
-// taskButtons takes a task's explanation. It writes the server's objection into refusal, or else calls done.
-export function taskButtons({ task, actions: allowed = [] }, self, refusal, done) {
-  return actions.filter(({ name, when }) => (when ? when(task, self, allowed) : allowed.includes(name)))
-    .map((action) => button(action, task, refusal, done));
+/** @param {Api<'Explanation'>} explained @param {Api<'Self'>} self @param {Outcome} outcome */
+export function taskButtons({ task, actions: allowed }, self, outcome) {
+  return actions.filter(({ name, when }) => (when ? when(task, self, allowed ?? []) : allowed?.includes(name)))
+    .map((action) => button(action, task, outcome));
 }
 
-export function sweepButtons({ task, progress }, refusal, done) {
+/** @param {Task} task @param {Api<'Progress'>} progress @param {Outcome} outcome */
+export function sweepButtons(task, progress, outcome) {
   const unfinished = progress.running + progress.waiting;
+  const rerunning = progress.after_reruns?.rerunning;
+  const spared = rerunning ? ` It does not stop the rerun of ${count(rerunning, 'task')}, which is sweep ${progress.rerun_as}.` : '';
+  const warning = `This cancels ${count(unfinished, 'task')} for good.${spared} ${stopping}`;
   return [
-    progress.rerunnable > 0 && { name: 'rerun', text: 'Rerun failed tasks' },
-    unfinished > 0 && { name: 'cancel', text: 'Stop', warning: `This cancels ${count(unfinished, 'task')} for good. ${stopping}` },
-  ].filter(Boolean).map((action) => button({ ...action, array: true }, task, refusal, done));
+    !!progress.rerunnable && button({ name: 'rerun', text: 'Rerun failed tasks', array: true }, task, outcome),
+    unfinished > 0 && button({ name: 'cancel', text: 'Stop', warning, array: true }, task, outcome),
+  ];
 }
 
-function button({ name, text, warning, array, form }, task, refusal, done) {
+/** @param {Action} action @param {Task} task @param {Outcome} outcome */
+function button({ name, text, warning, array, form }, task, { refuse, done }) {
   const cancels = name === 'cancel';
   const subject = array ? 'sweep' : 'task';
   async function act() {
     const title = `${text} ${subject} ${array ? task.array : task.id}${task.name ? ` (${task.name.slice(0, 60)})` : ''}?`;
-    if (warning && !await sure(title, el('p', null, warning), `${text} the ${subject}`, { danger: cancels })) return;
-    refusal.textContent = '';
+    if (warning && !await sure(title, h('p', null, warning), `${text} the ${subject}`, { danger: cancels })) return;
+    refuse('');
     try {
-      const answer = await call(address(`/v1/tasks/${task.id}${cancels ? '' : `/${name}`}`, { array }),
-        { method: cancels ? 'DELETE' : 'POST' });
+      const answer = await call(address(`/v1/tasks/${task.id}${cancels ? '' : `/${name}`}`, { array }), { method: cancels ? 'DELETE' : 'POST' });
       if (name !== 'rerun') done();
       else go(array && answer.task.array ? `/tasks?array=${answer.task.array}` : `/tasks/${answer.task.id}`);
     } catch (error) {
-      refusal.textContent = error.message;
+      refuse(/** @type {Fault} */ (error).message);
     }
   }
-  return el('button', { class: cancels && 'danger', 'data-key': `do-${name}`, 'data-do': name, onclick: form ? () => form(task, done) : act }, text);
+  const onClick = form ? () => form(task, done) : act;
+  return h('button', { key: name, class: cancels ? 'danger' : undefined, 'data-key': `do-${name}`, 'data-do': name, onClick }, text);
 }

@@ -1,29 +1,34 @@
+// @ts-check
 // The plots of a task's GPU utilisation and memory.
-import { el } from './dom.js';
-import { plot } from './plot.js';
+import { h } from './vendor/preact.js';
+import { plot } from './chart.js';
 import { hasEnded, meanUse, slicesOf } from './taskwords.js';
-import { card, facts, meter } from './widgets.js';
+import { card, facts, meter } from './ui.js';
 import { mib, num, percent } from './words.js';
 
 const maxListedSlices = 8;
 
+/** @param {Api<'Task'>} task @param {Api<'UseHistory'>} history */
 export function useCard(task, history) {
   const slices = slicesOf(task);
-  const { gpu_utilization: mean, gpu_memory_mib: peak } = task.consumed ?? {};
+  const { gpu_utilization: mean = -1, gpu_memory_mib: peak } = task.consumed ?? {};
   const periods = periodsOf(history);
   if (periods.length === 0) {
     return (slices.length > 0 || mean >= 0) && card('GPU use', facts([['Mean', mean >= 0 && percent(mean)], ['Peak memory', peak && mib(peak)]]),
-      el('p', { class: 'dim' }, hasEnded(task) ? 'Its samples are no longer kept.' : 'Nothing has been measured yet.'));
+      h('p', { class: 'dim' }, hasEnded(task) ? 'Its samples are no longer kept.' : 'Nothing has been measured yet.'));
   }
   const now = meanUse(slices);
   const mostGiB = Math.max(...periods.map((period) => period.memory));
   const sizeGiB = slices.reduce((sum, slice) => sum + (slice.memory_mib ?? 0), 0) / 1024;
-  const heading = (name, ...notes) => el('div', { class: 'row cardhead' }, el('h2', null, name), el('span', { class: 'dim' }, notes.filter(Boolean).join(' · ')));
-  return el('section', { class: 'card use' },
+  /** @type {(name: string, ...notes: (string | false)[]) => Content} */
+  const heading = (name, ...notes) =>
+    h('div', { class: 'row cardhead' }, h('h2', null, name), h('span', { class: 'dim' }, notes.filter(Boolean).join(' · ')));
+  return h('section', { class: 'card use' },
     heading('GPU utilisation', now !== null && `${percent(now)} now`, mean >= 0 && `mean ${percent(mean)}`),
-    plot({ title: 'GPU utilisation', periods, smooth: true, top: 1, format: percent, series: [{ key: 'compute', name: 'utilisation', style: 'held', area: true }] }),
+    plot({ title: 'GPU utilisation', periods, smooth: true, top: 1, format: percent,
+      series: [{ key: 'compute', name: 'utilisation', style: 'held', area: true }] }),
     slices.length > 1 && slices.length <= maxListedSlices
-      && facts(slices.map(({ gpu, use }) => [`GPU ${gpu}`, use?.compute >= 0 && meter(use.compute, percent(use.compute))])),
+      && facts(slices.map(({ gpu, use }) => [`GPU ${gpu}`, use && use.compute >= 0 && meter(use.compute, percent(use.compute))])),
     mostGiB >= 0 && [
       heading('GPU memory', `peak ${mib(1024 * mostGiB)}`),
       plot({ title: 'GPU memory', periods, smooth: true, top: sizeGiB > mostGiB ? Math.ceil(sizeGiB) : undefined,
@@ -31,7 +36,10 @@ export function useCard(task, history) {
     ]);
 }
 
-// periodsOf bridges a late sample, but leaves a gap where the task was parked or queued.
+/**
+ * periodsOf bridges a late sample, but leaves a gap where the task was parked or queued.
+ * @param {Api<'UseHistory'>} history
+ */
 function periodsOf({ points, step_s: step }) {
   return points.map((point, i) => {
     const from = Date.parse(point.at);

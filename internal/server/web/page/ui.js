@@ -53,6 +53,12 @@ export function percentage(share) { return `${(100 * Math.min(share, 1)).toFixed
 /** @param {string} state @param {Content} [text] */
 export function badge(state, text = state) { return h('span', { class: `badge ${state}` }, text); }
 
+/**
+ * banner shows a fault. It is there while empty too, so that screen readers announce its text.
+ * @param {Content} text
+ */
+export function banner(text, kind = '') { return h('p', { role: 'alert', class: `fault banner ${kind}` }, text || null); }
+
 /** @param {Content} title @param {Content[]} content */
 export function card(title, ...content) { return h('section', { class: 'card' }, h('h2', null, title), ...content); }
 
@@ -69,8 +75,8 @@ export function tiles(figures) {
  * facts lists pairs of a name and a value, and leaves out those without a value.
  * @param {Content[][]} pairs
  */
-export function facts(pairs) {
-  return h('dl', { class: 'facts' }, pairs.map(([name, value]) => !!value && [h('dt', null, name), h('dd', null, value)]));
+export function facts(pairs, kind = '') {
+  return h('dl', { class: `facts ${kind}` }, pairs.map(([name, value]) => !!value && [h('dt', null, name), h('dd', null, value)]));
 }
 
 /** @param {number} share @param {Content} text */

@@ -1,20 +1,15 @@
 // @ts-check
-// Mounts a component as a view of the frame, and keeps it current.
-import { createPortal, h, render } from './vendor/preact.js';
+// What the components of views share: their place in the frame, and the hooks that keep them current.
+import { createPortal } from './vendor/preact.js';
 import { useEffect, useLayoutEffect, useReducer, useRef, useState } from './vendor/hooks.js';
 import { poll } from './poll.js';
+import { banner } from './ui.js';
 
 /**
- * view turns a component into what the frame shows for an address.
- * @param {import('preact').ComponentType<ViewProps>} component
+ * view marks a component as one that the frame shows for an address.
+ * @param {import('preact').FunctionComponent<ViewProps>} component
  */
-export function view(component) {
-  return (/** @type {HTMLElement} */ root, /** @type {Store} */ store, /** @type {Place} */ at) => {
-    const filter = (/** @type {Filters} */ filters) => render(h(component, { store, at, filters }), root);
-    filter(at.filters);
-    return { filter, close: () => render(null, root) };
-  };
-}
+export function view(component) { return component; }
 
 /**
  * Slot draws its children in the row above the view, in place of what was there: into is at.title or at.tools.
@@ -39,14 +34,29 @@ export function useUpdate() {
  * @param {Store} store
  * @param {Topic[]} topics
  * @param {() => void} [listener]
+ * @param {number} [pause] The least milliseconds between two calls.
  */
-export function useTopics(store, topics, listener) {
+export function useTopics(store, topics, listener, pause = 0) {
   const update = useUpdate();
   const latest = useRef(update);
   latest.current = listener ?? update;
-  useLayoutEffect(() => store.on((/** @type {Set<Topic>} */ changed) => {
-    if (topics.some((topic) => changed.has(topic))) latest.current();
-  }), [store]);
+  useLayoutEffect(() => {
+    let [timer, calledAt] = [0, -Infinity];
+    function notify() {
+      [timer, calledAt] = [0, performance.now()];
+      latest.current();
+    }
+    const off = store.on((/** @type {Set<Topic>} */ changed) => {
+      if (timer || !topics.some((topic) => changed.has(topic))) return;
+      const wait = calledAt + pause - performance.now();
+      if (wait > 0) timer = setTimeout(notify, wait);
+      else notify();
+    });
+    return () => {
+      off();
+      clearTimeout(timer);
+    };
+  }, [store]);
 }
 
 /**
@@ -73,8 +83,7 @@ export function usePoll(every, load, inputs = []) {
     started.current = true;
   }, inputs);
   useLayoutEffect(() => poller.close, []);
-  const kind = error?.code === 'unreachable' ? 'fault banner unreachable' : 'fault banner';
-  return { value, error, fault: h('p', { role: 'alert', class: kind }, error?.message), now: poller.now, soon: poller.soon };
+  return { value, error, fault: banner(error?.message, error?.code === 'unreachable' ? 'unreachable' : ''), now: poller.now, soon: poller.soon };
 }
 
 /**
