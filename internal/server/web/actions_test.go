@@ -26,7 +26,7 @@ func TestActions(t *testing.T) {
 	for _, s := range []screen{desktop, phone} {
 		b := open(t, p, s, p.token, "/submit")
 		b.sees("Command")
-		b.until("document.querySelector('select[name=tenant] option[value=llm]')")
+		b.until("document.querySelector('select[name=tenant]')?.innerText.includes('llm')")
 		b.exec("const s = document.querySelector('select[name=tenant]'); s.value = 'llm'; s.dispatchEvent(new Event('input', {bubbles: true}))")
 		b.do(chromedp.SendKeys(chromedp.CSS("input[name=gpus]"), "5"), chromedp.SendKeys(chromedp.CSS("textarea"), "echo hello from the page; sleep 3600"))
 		b.click(".submit button.main")
