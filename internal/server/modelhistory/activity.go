@@ -54,7 +54,7 @@ func (h *History) Activity(q Query) apitype.ModelActivity {
 		}
 	}
 	list.addRefusals(refused)
-	a.Requests, a.Matching, a.Unsearched = list.requests, list.matching, h.unsearched(recent, refused)
+	a.Requests, a.Matching, a.Unsearched = list.requests, list.matching, h.unsearched(recent, refused, list.nameless)
 	a.Total, a.ByModel, a.Latest = total.summary(), byModel.summaries(), list.latest.summaries()
 	if len(recent) == maxRecent && endOf(recent[0]).After(from) {
 		a.Incomplete = fmt.Sprintf("only the last %s are covered, because the server keeps %d requests in memory", since(endOf(recent[0])), maxRecent)

@@ -16,6 +16,7 @@ type listing struct {
 
 	requests []apitype.ModelRequest
 	matching int
+	nameless int            // refusals that a filter by model cannot judge
 	listed   map[string]int // by model and by selector
 	latest   tallies
 }
@@ -76,10 +77,14 @@ func (l *listing) add(r *apitype.ModelRequest) {
 func (l *listing) addRefusals(refused []apitype.ModelRequest) {
 	answered := len(l.requests)
 	for i := range slices.Backward(refused) {
-		if r := &refused[i]; l.maySee(r) && l.matches(r) {
+		switch r := &refused[i]; {
+		case !l.maySee(r):
+		case l.matches(r):
 			if l.matching++; len(l.requests) < answered+recentPerModel {
 				l.requests = append(l.requests, *r)
 			}
+		case r.Model == "" && l.Model+l.Search != "":
+			l.nameless++
 		}
 	}
 	if len(l.requests) > answered {
@@ -88,13 +93,16 @@ func (l *listing) addRefusals(refused []apitype.ModelRequest) {
 }
 
 // unsearched returns apitype.ModelActivity.Unsearched.
-func (h *History) unsearched(recent, refused []apitype.ModelRequest) string {
+func (h *History) unsearched(recent, refused []apitype.ModelRequest, nameless int) string {
 	text := fmt.Sprintf("requests from before the server started, %s ago, were not searched", since(h.began))
 	if len(recent) == maxRecent {
 		text = fmt.Sprintf("requests older than %s were not searched, because the server keeps %d in memory", since(endOf(recent[0])), maxRecent)
 	}
 	if len(refused) == maxRefused {
 		text += fmt.Sprintf(", nor were refusals older than %s", since(refused[0].At))
+	}
+	if nameless > 0 {
+		text += fmt.Sprintf(", nor were %d that were refused before they named a model", nameless)
 	}
 	return text + "; gpupool models requests searches the whole log"
 }

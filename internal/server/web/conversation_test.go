@@ -115,7 +115,7 @@ func TestTryAgainKeepsTheAnswer(t *testing.T) {
 	b.say("Hello")
 	mend := m.set("status", "400")
 	b.click("[data-key=retry]")
-	b.sees("the engine says 400")
+	b.sees("the engine says 400 Open the page of chat")
 	b.sees(answered)
 	b.checkScreens("chat-retry")
 	mend()

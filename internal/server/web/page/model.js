@@ -102,7 +102,7 @@ function editButton(store, shown, others, saved) {
 function notes(shown, replied) {
   const { reason, stage, revision, fit } = shown;
   return [...new Set([
-    !stage && !failedChange(shown) && (isFailing(shown) ? `Its last start has failed: ${reason}` : reason),
+    !stage && !failedChange(shown) && (isFailing(shown) ? `It has failed to start: ${reason}` : reason),
     revision?.state === 'rolling_out' && `A change is rolling out. ${revision.waits ?? ''}`,
     ...replied, ...fit?.warnings ?? [], ...fit?.context_advice?.split('\n') ?? [],
   ])].filter(Boolean);
@@ -136,7 +136,7 @@ function detailsCard(shown) {
   const spec = failedChange(shown) ? { ...shown.revision?.previous, tenants: shown.spec?.tenants } : shown.spec;
   const command = spec?.source ? fit?.command : spec?.command;
   const replicas = copies.map((copy) => `${copy.state}${copy.changes ? ` → ${copy.changes}` : ''} on ${copy.host}`).join('; ');
-  return card('Details', facts([
+  const pairs = [
     ['Patience', targets && spec && (spec.patience ?? '5s')],
     ['Runs', remote && 'elsewhere, so its prompts leave this server'],
     ['URL', spec?.url],
@@ -153,7 +153,8 @@ function detailsCard(shown) {
     ['Command', command?.length && h('code', null, commandLine(command))],
     ['Runs as', user],
     ['Tenants', spec?.tenants?.includes('*') ? 'all' : spec?.tenants?.join(', ')],
-  ]));
+  ];
+  return pairs.some(([, value]) => value) && card('Details', facts(pairs));
 }
 
 /** @param {Api<'Model'>} shown */

@@ -67,7 +67,7 @@ function Models({ store, at, filters: { q: search = '' } }) {
       h('button', { 'data-key': 'addremote', onClick: () => askRemote(store, saved) }, 'Add a remote model'),
       h('button', { class: 'main', 'data-key': 'addmodel', onClick: () => askNewModel(saved) }, 'Add a model'),
     ]),
-    poller.fault, added && addedNote(added), poller.value && content(poller.value));
+    poller.fault, added && addedNote(added, existing), poller.value && content(poller.value));
 }
 
 /**
@@ -151,8 +151,8 @@ function Catalogue({ loaded: { list, activity, minutes }, match, actions, added 
     h('div', { class: 'row cardhead' }, h('h2', null, 'Catalogue'), few.length < found.length
       && h('button', { class: 'link', 'data-key': 'expanded', onClick: () => setExpanded(!expanded) }, expanded ? 'Show fewer' : `Show all ${found.length}`)),
     table('Models', [
-      { name: 'Model', cell: (m) => [
-        link(modelAddress(m.id), { 'data-key': `model-${m.id}` }, m.id), m.aliases && h('small', { class: 'twolines' }, `also ${m.aliases.join(', ')}`)] },
+      { name: 'Model', cell: (m) => [h('div', null, link(modelAddress(m.id), { 'data-key': `model-${m.id}` }, m.id)),
+        m.aliases && h('small', { class: 'twolines' }, `also ${m.aliases.join(', ')}`)] },
       { name: 'State', class: 'state', cell: (m) => [modelState(m), reasonOrProgress(m, 'twolines'), m.targets && targetsLine(m)] },
       { name: `TTFT p50 / p95, ${minutes} min`, class: 'n', cell: (m) => summaryTTFT(activity.by_model?.[m.id]) },
       { name: 'Good, in all', class: 'n', cell: (m) => goodShare(usageSum(m, 'good'), usageSum(m, 'judged')) },

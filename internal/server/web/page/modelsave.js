@@ -33,11 +33,14 @@ export async function changeModel(model, settings, { patch }) {
 }
 
 /**
- * addedNote has the reply's warnings, some of which the server gives only once.
+ * addedNote has the reply's warnings, some of which the server gives only once, and says if the model has failed since.
  * @param {Api<'Model'>} reply
+ * @param {Api<'Model'>[]} existing
  */
-export function addedNote({ id, fit, remote, targets }) {
+export function addedNote({ id, fit, remote, targets }, existing) {
+  const failed = existing.find((model) => model.id === id && model.failing);
   return h('div', { class: 'card saved', role: 'status' },
     h('p', null, 'Added ', link(modelAddress(id), null, id), '. ', (remote || targets) && fit?.summary),
+    failed && h('p', { class: 'fault' }, `It has failed to start: ${failed.reason}`),
     fit?.warnings?.map((warning) => h('p', { class: 'note' }, warning)));
 }

@@ -96,8 +96,8 @@ function swapBar(s, { from, to, match, width }) {
 }
 
 /** @param {Scale} scale */
-function axis({ from, to, width }) {
-  const steps = width < 500 ? 2 : 4;
+function axis({ from, to }) {
+  const steps = 4;
   return h('div', { class: 'swapaxis' },
     Array.from({ length: steps + 1 }, (_, i) => h('small', null, clock(from + (to - from) * i / steps, true))));
 }
