@@ -7623,6 +7623,13 @@ paths:
       description: For operators and admins. Clients call it through OpenAI's and Anthropic's APIs at /v1, and reach its engine's other routes below /models/NAME/.
       operationId: put-model
       parameters:
+        - description: Repeating a request with the same key and body returns the first answer, for an hour or until the server restarts; another body is a conflict
+          in: header
+          name: Idempotency-Key
+          schema:
+            description: Repeating a request with the same key and body returns the first answer, for an hour or until the server restarts; another body is a conflict
+            maxLength: 256
+            type: string
         - description: Only check the model
           explode: false
           in: query

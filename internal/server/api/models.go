@@ -306,6 +306,7 @@ func (s *modelAPI) getModel(ctx context.Context, in *ModelPath) (*response[apity
 }
 
 func (s *modelAPI) putModel(ctx context.Context, in *struct {
+	RetryHeader
 	DryRun  bool `query:"dry_run" doc:"Only check the model"`
 	Replace bool `query:"replace" default:"true" doc:"If false, the answer is 409 if a model has this name"`
 	Body    apitype.ModelSpec
@@ -330,7 +331,9 @@ func (s *modelAPI) putModel(ctx context.Context, in *struct {
 	if in.Replace {
 		put = s.Models.Put
 	}
-	return s.changeModel(ctx, in.Body.Name, func() error { return put(ctx, in.Body, callerFrom(ctx).User) })
+	return once(ctx, s.server, in.RetryHeader, in, func(ctx context.Context) (*response[apitype.Model], error) {
+		return s.changeModel(ctx, in.Body.Name, func() error { return put(ctx, in.Body, callerFrom(ctx).User) })
+	})
 }
 
 // checkContainerRight refuses a model that starts a container to anyone but an admin.
