@@ -7637,13 +7637,12 @@ paths:
           schema:
             description: Only check the model
             type: boolean
-        - description: If false, the answer is 409 if a model has this name
+        - description: "Replace no model: the answer is 409 if one has this name"
           explode: false
           in: query
-          name: replace
+          name: only_new
           schema:
-            default: true
-            description: If false, the answer is 409 if a model has this name
+            description: "Replace no model: the answer is 409 if one has this name"
             type: boolean
       requestBody:
         content:

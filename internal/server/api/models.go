@@ -308,7 +308,7 @@ func (s *modelAPI) getModel(ctx context.Context, in *ModelPath) (*response[apity
 func (s *modelAPI) putModel(ctx context.Context, in *struct {
 	RetryHeader
 	DryRun  bool `query:"dry_run" doc:"Only check the model"`
-	Replace bool `query:"replace" default:"true" doc:"If false, the answer is 409 if a model has this name"`
+	OnlyNew bool `query:"only_new" doc:"Replace no model: the answer is 409 if one has this name"`
 	Body    apitype.ModelSpec
 }) (*response[apitype.Model], error) {
 	if in.Body.HasEngines() {
@@ -327,9 +327,9 @@ func (s *modelAPI) putModel(ctx context.Context, in *struct {
 			Copies: []apitype.ModelCopy{},
 		}, s.Models.Check(ctx, in.Body, callerFrom(ctx).User))
 	}
-	put := s.Models.Create
-	if in.Replace {
-		put = s.Models.Put
+	put := s.Models.Put
+	if in.OnlyNew {
+		put = s.Models.Create
 	}
 	return once(ctx, s.server, in.RetryHeader, in, func(ctx context.Context) (*response[apitype.Model], error) {
 		return s.changeModel(ctx, in.Body.Name, func() error { return put(ctx, in.Body, callerFrom(ctx).User) })

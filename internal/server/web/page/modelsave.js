@@ -16,7 +16,7 @@ import { link } from './ui.js';
  * @param {Submission} submission
  * @returns {Promise<Api<'Model'>>}
  */
-export function addModel(body, { headers }) { return call('/v1/models?replace=false', { method: 'PUT', body, headers }); }
+export function addModel(body, { headers }) { return call('/v1/models?only_new=true', { method: 'PUT', body, headers }); }
 
 /**
  * changeModel sends those of the settings that the user has edited, with what the form saw of them.
