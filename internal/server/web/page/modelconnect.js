@@ -1,6 +1,6 @@
 // @ts-check
 // The endpoint's URL, and a first request to copy.
-import { h, render } from './vendor/preact.js';
+import { h } from './vendor/preact.js';
 import { useState } from './vendor/hooks.js';
 import { options } from './forms.js';
 import { card, codeBlock } from './ui.js';
@@ -60,11 +60,4 @@ export function ModelConnect({ models }) {
     h('div', { class: 'row' }, choice('Language of the example', Object.keys(snippets), language, setLanguage),
       choice('Model of the example', models.length ? models.map((model) => model.id) : [id], id, setChosen)),
     codeBlock(exampleRequest(language, id, kind), language));
-}
-
-/** @param {Api<'Model'>[]} models */
-export function modelConnect(models) {
-  const box = document.createElement('div');
-  render(h(ModelConnect, { models }), box);
-  return box;
 }
