@@ -1426,7 +1426,7 @@ components:
           $ref: "#/components/schemas/DownloadProgress"
           description: Present while the server downloads its source
         failing:
-          description: It is not awake, because its last start or the preparation of its files has failed
+          description: It is not awake because its last start or the preparation of its files has failed, or it is remote and its last request has
           type: boolean
         fit:
           $ref: "#/components/schemas/ModelFit"

@@ -80,7 +80,7 @@ type Model struct {
 	State   string       `json:"state" enum:"awake,asleep,cold" doc:"awake: serving. asleep: in host memory. cold: an engine has to start first"`
 	Reason  string       `json:"reason,omitempty" doc:"Why it is not awake, unless it simply has no requests; or why it runs partly on the CPU"`
 	Stage   string       `json:"stage,omitempty" enum:"preparing_files,waiting_for_gpus,making_room,starting,waking,reloading_weights" doc:"How far it is on its way to being awake; absent if it is not on its way, or something is wrong"`
-	Failing bool         `json:"failing,omitempty" doc:"It is not awake, because its last start or the preparation of its files has failed"`
+	Failing bool         `json:"failing,omitempty" doc:"It is not awake because its last start or the preparation of its files has failed, or it is remote and its last request has"`
 	Copies  []ModelCopy  `json:"copies" nullable:"false" doc:"Its replicas"`
 	Waiting int          `json:"waiting" doc:"Requests that wait for an engine"`
 	Running int          `json:"running" doc:"Requests in flight"`

@@ -45,6 +45,7 @@ func (e *Endpoint) StatusesOf(isWanted func(name string) bool) (all map[string]a
 			case m.IsSelector() || !isWanted(m.Name):
 			case m.IsRemote():
 				s.State, s.Reason = string(phase.Awake), catalogue.Remote(m.Name).Failure()
+				s.Failing = s.Reason != ""
 				all[m.Name] = s
 			default:
 				all[m.Name] = e.withState(m, workers.of(m), s)

@@ -53,7 +53,7 @@ func checkRemoteAndSelectorForms(t *testing.T, p *pool) {
 	b.set("[aria-label='Target 2']", "local")
 	b.set("[aria-label='Target 1']", "local")
 	b.seesBeside("name", "would be replaced", "name", "local")
-	b.seesBeside("patience", "soon", "name", "auto", "patience", "soon")
+	b.seesBeside("patience", "expected a duration", "name", "auto", "patience", "soon")
 	b.checkScreens("add-selector")
 	b.accepts("patience", "0s")
 	b.sees("Its requests go to local, or to cloud")
@@ -85,6 +85,11 @@ func checkRemoteAndSelectorForms(t *testing.T, p *pool) {
 		t.Errorf("the selector is %+v", spec)
 	}
 	b.checkConsole()
+
+	ok(t, p.admin.PutSecret(t.Context(), "models", p.model("cloud").Definition.Secrets[0], "sk-revoked"))
+	poll(t, "the server has read the new key", func() bool { return cannedModel{pool: p, name: "cloud"}.ask(ann) != nil })
+	member.sees("Its last request has failed.")
+	member.until("document.querySelector('h1 .badge').innerText === 'failing'")
 }
 
 func checkAddingARemote(t *testing.T, p *pool, b *tab) {

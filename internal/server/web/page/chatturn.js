@@ -73,7 +73,7 @@ function status({ state, answer, reasoning, model }, models) {
   const names = [model, ...targets ?? [], ...Object.keys(split ?? {})];
   const isAwaited = (/** @type {Api<'Model'>} */ m) =>
     m.id === model || m.waiting > 0 && [m.id, ...m.aliases ?? []].some((name) => names.includes(name));
-  const waited = models.find((m) => isAwaited(m) && (m.stage || isFailing(m)));
+  const waited = models.find((m) => isAwaited(m) && !m.remote && (m.stage || isFailing(m)));
   if (!waited) return 'Waiting for the first token…';
   const subject = waited.id === model ? 'The model' : `Model ${waited.id}`;
   if (!isFailing(waited)) return `${subject} is ${stageText(waited)}…`;

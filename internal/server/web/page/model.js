@@ -11,7 +11,7 @@ import { goodShare, requestsCard, runningCard, summaryTTFT, usageSum } from './m
 import { failureNote, revisionsCard } from './modelrevisions.js';
 import { targetsCard } from './modelselector.js';
 import { askSelector } from './modelselectorform.js';
-import { failedChange, isFailing, listModels, modelPath, modelState, reasonOrProgress, stageText } from './modelstate.js';
+import { failedChange, failureText, isFailing, listModels, modelPath, modelState, reasonOrProgress, stageText } from './modelstate.js';
 import { call } from './net.js';
 import { address } from './place.js';
 import { mayRun } from './roles.js';
@@ -102,7 +102,7 @@ function editButton(store, shown, others, saved) {
 function notes(shown, replied) {
   const { reason, stage, revision, fit } = shown;
   return [...new Set([
-    !stage && !failedChange(shown) && (isFailing(shown) ? `It has failed to start: ${reason}` : reason),
+    !stage && !failedChange(shown) && (isFailing(shown) ? failureText(shown) : reason),
     revision?.state === 'rolling_out' && `A change is rolling out. ${revision.waits ?? ''}`,
     ...replied, ...fit?.warnings ?? [], ...fit?.context_advice?.split('\n') ?? [],
   ])].filter(Boolean);

@@ -2,7 +2,7 @@
 // The forms for a model with an engine of its own. The server downloads a source, and the catalogue shows the progress.
 import { h } from './vendor/preact.js';
 import { ask } from './dialogs.js';
-import { field, fieldError, textInput } from './forms.js';
+import { field, fieldError, options, textInput } from './forms.js';
 import { addModel, changeModel } from './modelsave.js';
 
 /** @param {import('./modelsave.js').Saved} done */
@@ -12,26 +12,30 @@ export function askNewModel(done) {
     field('Name', textInput('name'), 'What requests call it. The default is the source.'),
     gpusField(),
     flagsField(),
-  ], 'Add the model', async ({ source, name, gpus, command }, submission) => {
-    const spec = { source, name: name || defaultName(source) || source, gpus: gpus || undefined, command: splitWords(command) };
-    done(await addModel(spec, submission));
+    fp8Field(),
+  ], 'Add the model', async (entries, submission) => {
+    const { source, name } = entries;
+    done(await addModel({ source, name: name || defaultName(source) || source, ...engineSettings(entries) }, submission));
   });
 }
 
 /** @param {Api<'Model'>} model @param {import('./modelsave.js').Saved} done */
 export function askModelChange(model, done) {
-  const { source, gpus, command } = model.definition ?? {};
+  const { source, gpus, command, fp8 } = model.definition ?? {};
   const words = joinWords(command ?? []);
   const wholeCommand = h('textarea', { name: 'command', rows: 4, required: true, spellcheck: false, defaultValue: words });
   ask(`Edit ${model.id}`, [
     source ? [sourceField(source), flagsField(words, model.fit?.engine)] : field('Command', wholeCommand, 'Its engine must listen at $PORT.'),
     gpusField(gpus ?? ''),
+    fp8Field(Boolean(fp8)),
     h('small', null, 'An engine that works serves until the new one has answered, and stays if that fails.'),
   ], 'Change the model', async (entries, submission) => {
-    const settings = { ...source && { source: entries.source }, gpus: entries.gpus || undefined, command: splitWords(entries.command) };
-    done(await changeModel(model, settings, submission));
+    done(await changeModel(model, { ...source && { source: entries.source }, ...engineSettings(entries) }, submission));
   }, source ? {} : { source: 'command' });
 }
+
+/** @param {import('./forms.js').Entries} entries */
+function engineSettings({ gpus, command, fp8 }) { return { gpus: gpus || undefined, command: splitWords(command), fp8: Boolean(fp8) }; }
 
 /**
  * defaultName is the name that gpupool models add gives: the repository with its quantisation, or the file's name.
@@ -52,6 +56,11 @@ function sourceField(defaultValue) {
 /** @param {string} [defaultValue] */
 function gpusField(defaultValue) {
   return field('GPUs', textInput('gpus', { defaultValue }), '2, 1/7 or 20GiB. By default it is sized from its files.');
+}
+
+function fp8Field(isOn = false) {
+  return field('FP8', h('select', { name: 'fp8' }, options([['', 'No'], ['yes', 'Quantise the weights as they load']], isOn ? 'yes' : '')),
+    'For vLLM and SGLang. It saves memory, and changes outputs.');
 }
 
 /** @type {Record<string, string | undefined>} */

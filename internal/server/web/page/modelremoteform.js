@@ -11,14 +11,6 @@ import { call, idempotencyKey } from './net.js';
 const secretsPath = '/v1/tenants/models/secrets';
 const [keptKey, newKey, noKey] = ['(kept)', '(new)', '(none)']; // No secret can have these names.
 
-// The server's advice names flags of the command line.
-const fieldsByFlag = {
-  '--upstream-name': '“Name at the remote”',
-  '--param cache_salt=shared': '“Prefix cache: Shared”',
-  '--unset secret': '“No key”',
-  '--secret': '“Key”',
-};
-
 /**
  * askRemote adds a remote model, or edits the given one.
  * @param {Store} store
@@ -48,16 +40,9 @@ export function askRemote(store, done, model) {
     if (settings.tenants.length === 0) throw fieldError('tenants', 'Choose whose prompts may leave this server.');
     const save = (/** @type {string[]} */ secrets) => (model ? changeModel(model, { ...settings, secrets }, submission)
       : addModel({ ...settings, secrets, name: entries.name }, submission));
-    const saving = entries.secrets === newKey ? withKey(model?.id ?? entries.name, entries.key, save)
-      : save(entries.secrets === noKey ? [] : [entries.secrets]);
-    done(await saving.catch(inFieldNames));
+    if (entries.secrets === newKey) done(await withKey(model?.id ?? entries.name, entries.key, save));
+    else done(await save(entries.secrets === noKey ? [] : [entries.secrets]));
   });
-}
-
-/** @param {Fault} error @returns {never} */
-function inFieldNames(error) {
-  for (const [flag, label] of Object.entries(fieldsByFlag)) error.message = error.message.replace(flag, label);
-  throw error;
 }
 
 /**

@@ -145,7 +145,7 @@ function needsCard(activity) {
 function Catalogue({ loaded: { list, activity, minutes }, match, actions, added }) {
   const [expanded, setExpanded] = useState(false);
   const found = list.data.filter((m) => !match || match(m.id));
-  const hasProblem = (/** @type {Api<'Model'>} */ m) => m.failing || m.problem || m.revision?.state === 'failed' || m.remote && m.reason;
+  const hasProblem = (/** @type {Api<'Model'>} */ m) => m.failing || m.problem || m.revision?.state === 'failed';
   const few = found.filter((m, i) => i < fewRows || m.id === added || m.stage === 'preparing_files' || hasProblem(m));
   return h('section', { class: 'card flush' },
     h('div', { class: 'row cardhead' }, h('h2', null, 'Catalogue'), few.length < found.length

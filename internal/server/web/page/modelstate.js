@@ -46,7 +46,12 @@ export function failedChange({ revision }) { return revision?.state === 'failed'
 export function isFailing(model) { return Boolean(model.failing) && !failedChange(model); }
 
 /** @param {Api<'Model'>} model */
-export function stateWord(model) {
+export function failureText({ remote, reason }) {
+  return `${remote ? 'Its last request has failed' : 'It has failed to start'}${reason ? `: ${reason}` : '.'}`;
+}
+
+/** @param {Api<'Model'>} model */
+function stateWord(model) {
   if (isFailing(model)) return 'failing';
   if (model.stage) return stages[model.stage][0];
   return model.loading && 'loading' || model.unloading && 'unloading' || model.state;
