@@ -1426,7 +1426,7 @@ components:
           $ref: "#/components/schemas/DownloadProgress"
           description: Present while the server downloads its source
         failing:
-          description: It is not awake, because its last start or the preparation of its files has failed
+          description: It is not awake because its last start or the preparation of its files has failed, or it is remote and its last request has
           type: boolean
         fit:
           $ref: "#/components/schemas/ModelFit"
@@ -7623,6 +7623,13 @@ paths:
       description: For operators and admins. Clients call it through OpenAI's and Anthropic's APIs at /v1, and reach its engine's other routes below /models/NAME/.
       operationId: put-model
       parameters:
+        - description: Repeating a request with the same key and body returns the first answer, for an hour or until the server restarts; another body is a conflict
+          in: header
+          name: Idempotency-Key
+          schema:
+            description: Repeating a request with the same key and body returns the first answer, for an hour or until the server restarts; another body is a conflict
+            maxLength: 256
+            type: string
         - description: Only check the model
           explode: false
           in: query
@@ -7630,13 +7637,12 @@ paths:
           schema:
             description: Only check the model
             type: boolean
-        - description: If false, the answer is 409 if a model has this name
+        - description: "Replace no model: the answer is 409 if one has this name"
           explode: false
           in: query
-          name: replace
+          name: only_new
           schema:
-            default: true
-            description: If false, the answer is 409 if a model has this name
+            description: "Replace no model: the answer is 409 if one has this name"
             type: boolean
       requestBody:
         content:
