@@ -1,7 +1,7 @@
 // @ts-check
 // Creates, lists and revokes inference keys, beside the endpoint's URL and an example.
 import { h } from './vendor/preact.js';
-import { useEffect, useRef, useState } from './vendor/hooks.js';
+import { useEffect, useLayoutEffect, useRef, useState } from './vendor/hooks.js';
 import { allowanceFields, allowancesOf, askAllowance, spending } from './allowance.js';
 import { sure } from './dialogs.js';
 import { field, Form, options, tenantField, textInput } from './forms.js';
@@ -9,15 +9,13 @@ import { ModelConnect } from './modelconnect.js';
 import { all, call } from './net.js';
 import { mayAdminister, maySubmit } from './roles.js';
 import { badge, banner, card, codeBlock, table } from './ui.js';
-import { usePoll, view } from './view.js';
+import { usePoll } from './view.js';
 import { clock } from './words.js';
 
 /** @typedef {Api<'TokenInfo'>} Key */
 
-export const apiKeys = view(ApiKeys);
-
 /** @param {ViewProps} props */
-function ApiKeys({ store: { self } }) {
+export function ApiKeys({ store: { self } }) {
   // The server lets no token but an admin's create keys, because a leaked one could then outlive its revocation.
   const mayCreate = maySubmit(self) && (self.role === 'admin' || self.how !== 'token');
   const [refusal, setRefusal] = useState('');
@@ -25,14 +23,17 @@ function ApiKeys({ store: { self } }) {
   /** @type {() => Promise<[Api<'ModelList'>, Key[] | false, Api<'Tenant'>[]]>} */
   const load = () => Promise.all([call('/v1/models'), mayCreate && all('/v1/tokens'), all('/v1/tenants')]);
   const poller = usePoll(15000, load);
+  useLayoutEffect(() => { // A key that was revoked is no longer offered for copying.
+    const tokens = poller.value?.[1];
+    if (tokens && !tokens.some((token) => token.id === made?.id)) setMade(null);
+  }, [poller.value]);
   if (!poller.value) return poller.fault;
 
   async function revoke(/** @type {Key} */ key) {
     const use = key.last_used ? ` It was last used at ${clock(key.last_used)}.` : '';
     if (!await sure(`Revoke ${keyName(key)}?`, `Clients that use this key stop working at once.${use}`, 'Revoke the key', { danger: true })) return;
     setRefusal('');
-    await call(`/v1/tokens/${key.id}`, { method: 'DELETE' })
-      .then(() => setMade((shown) => (shown?.id === key.id ? null : shown)), (error) => setRefusal(error.message));
+    await call(`/v1/tokens/${key.id}`, { method: 'DELETE' }).catch((error) => setRefusal(error.message));
     poller.now();
   }
 
@@ -80,7 +81,8 @@ function CreateCard({ self, tenants, made, created }) {
     setRound(round + 1);
   }
 
-  const buttons = (/** @type {boolean} */ busy) => h('div', null, h('button', { class: 'main', 'data-key': 'createkey', disabled: busy }, 'Create key'));
+  const buttons = (/** @type {boolean} */ busy) =>
+    h('div', null, h('button', { class: 'main', 'data-key': 'createkey', disabled: busy }, 'Create key'));
   return card('Create a key', h('p', { class: 'dim' }, "A key can call its tenant's models, and nothing else."),
     h(Form, { key: round, send, buttons }, h('div', { class: 'fields pairs' },
       field('Name', textInput('name', { required: true, maxLength: 128, placeholder: 'what it is for' })),

@@ -8,17 +8,15 @@ import { field, Form, options, tenantField, textInput } from './forms.js';
 import { all, call } from './net.js';
 import { maySubmit } from './roles.js';
 import { banner, card, table, tenantName } from './ui.js';
-import { usePoll, useTopics, view } from './view.js';
+import { usePoll, useTopics } from './view.js';
 import { clock, count, num } from './words.js';
 
 const hourMs = 3600000;
 
 /** @typedef {Api<'Booking'>} Booking */
 
-export const bookings = view(Bookings);
-
 /** @param {ViewProps} props */
-function Bookings({ store }) {
+export function Bookings({ store }) {
   const [refusal, setRefusal] = useState('');
   const [made, setMade] = useState(/** @type {Booking | null} */ (null));
   /** @type {() => Promise<[Booking[], Api<'BookingOutlook'>]>} */

@@ -11,10 +11,13 @@ import { isFailing, listModels } from './modelstate.js';
 import { setFilters } from './place.js';
 import { maySubmit } from './roles.js';
 import { emptyState } from './ui.js';
-import { Slot, usePoll, useUpdate, view } from './view.js';
+import { Slot, usePoll, useUpdate } from './view.js';
 
-export const chat = view((props) => (maySubmit(props.store.self) ? h(Chat, props)
-  : emptyState('Your token is read-only', "To chat, sign in with a tenant's token.")));
+/** @param {ViewProps} props */
+export function ChatPage(props) {
+  return maySubmit(props.store.self) ? h(Chat, props)
+    : emptyState('Your token is read-only', "To chat, sign in with a tenant's token.");
+}
 
 /** @param {ViewProps} props */
 function Chat({ store, at }) {

@@ -6,17 +6,15 @@ import { matcher } from './filters.js';
 import { history } from './net.js';
 import { eventsLost, isMilestone } from './taskdetails.js';
 import { link } from './ui.js';
-import { useTopics, view } from './view.js';
+import { useTopics } from './view.js';
 import { clock, count } from './words.js';
 
 const maxShown = 200;
 const maxLoaded = 2000;
 const redrawEvery = 250; // ms; nobody reads faster, whatever comes
 
-export const events = view(Events);
-
 /** @param {ViewProps} props */
-function Events({ store, filters }) {
+export function Events({ store, filters }) {
   const [frozen, freeze] = useState(/** @type {Api<'Event'>[] | null} */ (null));
   const [past, setPast] = useState({ events: /** @type {Api<'Event'>[]} */ ([]), skipped: false, loaded: false, fault: '' });
   const searches = Boolean(filters.q || filters.tenant);

@@ -39,7 +39,8 @@ function Search({ hint, text }) {
     }, 120);
   }
   return h('label', { class: 'search' }, h('span', { class: 'unseen' }, `Search: ${hint}`),
-    h('input', { type: 'search', id: 'search', 'data-key': 'search', placeholder: hint, spellcheck: false, autocomplete: 'off', ref: input, onInput }));
+    h('input', { type: 'search', id: 'search', 'data-key': 'search', placeholder: hint,
+      spellcheck: false, autocomplete: 'off', ref: input, onInput }));
 }
 
 /** @param {string} name @param {string[]} list @param {string} value */

@@ -2,33 +2,33 @@
 // The frame shows the view that the address names, below the header.
 import { h } from './vendor/preact.js';
 import { useLayoutEffect, useRef, useState } from './vendor/hooks.js';
-import { apiKeys } from './apikeys.js';
-import { bookings } from './bookings.js';
-import { chat } from './chat.js';
-import { events } from './events.js';
+import { ApiKeys } from './apikeys.js';
+import { Bookings } from './bookings.js';
+import { ChatPage } from './chat.js';
+import { Events } from './events.js';
 import { FilterBar } from './filters.js';
-import { gpus } from './gpus.js';
+import { GPUs } from './gpus.js';
 import { Header } from './header.js';
 import { keys } from './keys.js';
-import { model } from './model.js';
-import { models } from './models.js';
+import { ModelPage } from './model.js';
+import { Models } from './models.js';
 import { go, here } from './place.js';
-import { pools } from './pools.js';
-import { submit } from './submit.js';
-import { task } from './task.js';
-import { tasks } from './tasks.js';
-import { teams } from './teams.js';
-import { tenants } from './tenants.js';
+import { Pools } from './pools.js';
+import { Submit } from './submit.js';
+import { TaskPage } from './task.js';
+import { Tasks } from './tasks.js';
+import { Teams } from './teams.js';
+import { Tenants } from './tenants.js';
 import { emptyState, link } from './ui.js';
-import { usage } from './usage.js';
-import { view } from './view.js';
+import { Usage } from './usage.js';
 
-const unknown = view(() => emptyState(`There is no page at ${location.pathname}`, link('/', null, 'Go to the first page')));
+function Unknown() { return emptyState(`There is no page at ${location.pathname}`, link('/', null, 'Go to the first page')); }
 
-/** @type {Record<string, ReturnType<typeof view>>} */
+/** @type {Record<string, import('preact').FunctionComponent<ViewProps>>} */
 const viewsByPath = {
-  '/': gpus, '/tasks': tasks, '/models': models, '/chat': chat, '/usage': usage, '/submit': submit, '/keys': apiKeys,
-  '/bookings': bookings, '/pools': pools, '/tenants': tenants, '/teams': teams, '/events': events, task, model, unknown,
+  '/': GPUs, '/tasks': Tasks, '/models': Models, '/chat': ChatPage, '/usage': Usage, '/submit': Submit, '/keys': ApiKeys,
+  '/bookings': Bookings, '/pools': Pools, '/tenants': Tenants, '/teams': Teams, '/events': Events,
+  task: TaskPage, model: ModelPage, unknown: Unknown,
 };
 
 const shownAddress = () => location.pathname + location.search;

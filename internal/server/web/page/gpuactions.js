@@ -30,8 +30,8 @@ function selectGPUs(text, gpus) {
   return text.split(/[\s,]+/).filter(Boolean).flatMap((word) => {
     const [, first, last = first] = word.match(/^(\d+)(?:-(\d+))?$/) ?? [];
     const found = gpus.filter((gpu) => ['all', gpu.host, gpu.id].includes(word) || gpu.gpu >= Number(first) && gpu.gpu <= Number(last));
-    if (found.length === 0) throw fieldError('gpus', `GPUs: expected some of ${gpus.map((gpu) => gpu.gpu).join(', ')}, a range or all, got "${word}"`);
-    return found;
+    if (found.length > 0) return found;
+    throw fieldError('gpus', `GPUs: expected some of ${gpus.map((gpu) => gpu.gpu).join(', ')}, a range or all, got "${word}"`);
   });
 }
 
@@ -86,5 +86,6 @@ export function uncordonSeveralButton(hostGPUs, self, done) {
   const onClick = () => ask(`Uncordon GPUs of ${gpus[0].host}`, [
     h('p', null, `New tasks can start on them again.${precautionText(gpus)}`), gpusField(gpus, gpus.map((gpu) => gpu.gpu).join(', ')),
   ], 'Uncordon', ({ gpus: text }) => judge(selectGPUs(text, gpus), 'uncordon', undefined, done));
-  return mayRun(self) && gpus.length > 1 && h('button', { class: 'link', 'data-key': `uncordon-all-${gpus[0].host}`, onClick }, `Uncordon ${gpus.length} GPUs`);
+  return mayRun(self) && gpus.length > 1
+    && h('button', { class: 'link', 'data-key': `uncordon-all-${gpus[0].host}`, onClick }, `Uncordon ${gpus.length} GPUs`);
 }

@@ -25,7 +25,8 @@ export function GPUList(loaded) {
     const models = [...new Set(gpus.map((gpu) => gpu.model))];
     const hardware = models.map((model) => `${gpus.filter((gpu) => gpu.model === model).length} × ${model}`).join(', ');
     return h('section', { class: 'card flush' },
-      h('div', { class: 'row cardhead' }, h('h2', null, host, ' ', h('small', null, hardware, page.store.pools.length > 1 && ` in pool ${gpus[0].pool}`)),
+      h('div', { class: 'row cardhead' },
+        h('h2', null, host, ' ', h('small', null, hardware, page.store.pools.length > 1 && ` in pool ${gpus[0].pool}`)),
         uncordonSeveralButton(gpus, page.store.self, page.reload), cordonButton(gpus, page.store.self, page.reload),
         i === 0 && link('/?as=map', { 'data-key': 'asmap' }, 'Map')),
       h('table', { class: 'gpulist', 'aria-label': `GPUs of ${host}` },
@@ -59,7 +60,9 @@ function gpuRows(gpu, page, withModel) {
 function stateText(gpu, store) {
   const note = (/** @type {Content[]} */ ...text) => h('span', { class: 'dim' }, ' ', text);
   if (gpu.health !== 'ok') return [badge('failed', gpu.health), note(gpu.why, gpu.mend && ['. To fix it: ', h('code', null, gpu.mend)])];
-  if (gpu.state === 'unusable') return badge('failed', store.fleet.hosts.find((host) => host.name === gpu.host)?.up ? 'host cordoned' : 'host unreachable');
+  if (gpu.state === 'unusable') {
+    return badge('failed', store.fleet.hosts.find((host) => host.name === gpu.host)?.up ? 'host cordoned' : 'host unreachable');
+  }
   if (gpu.state === 'lent') return note(keptText(gpu));
   if (gpu.holders.length > 0) return null;
   return gpu.kept ? [badge('kept'), note(keptText(gpu).replace(/^kept /, ''))] : badge('free');
@@ -108,7 +111,8 @@ function taskLink({ task: id = 0, name, slice }, overview) {
 function modelsLink(workers, gpu) {
   const engines = workers.flatMap((worker) => worker.engines.filter((engine) => runsOn(engine, worker.devices.indexOf(gpu.id))));
   const awake = engines.filter((engine) => engine.state === 'awake');
-  const names = awake.map((engine) => engine.model && engine.model + (engine.removed ? ' (removed)' : '')).filter(Boolean).join(', ') || `${awake.length || 'none'} awake`;
+  const names = awake.map((engine) => engine.model && engine.model + (engine.removed ? ' (removed)' : '')).filter(Boolean).join(', ')
+    || `${awake.length || 'none'} awake`;
   const text = workers.length > 1 ? `${workers.length} slices hold ${names}` : names;
   return link('/models', { class: 'clip', title: text, 'data-key': `models${gpu.gpu}` }, text);
 }

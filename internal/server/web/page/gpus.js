@@ -9,15 +9,13 @@ import { nextGPUCard, ownTasksCard, queueCard } from './outlook.js';
 import { address } from './place.js';
 import { maySubmit } from './roles.js';
 import { emptyState, link, tiles } from './ui.js';
-import { Slot, usePoll, useTopics, view } from './view.js';
+import { Slot, usePoll, useTopics } from './view.js';
 import { clock, num, percent } from './words.js';
 
 const maxListed = 64;
 
-export const gpus = view(GPUs);
-
 /** @param {ViewProps} props */
-function GPUs({ store, at, filters }) {
+export function GPUs({ store, at, filters }) {
   const { length } = store.fleet.gpus;
   const asMap = ['as', 'q', 'tenant', 'pool', 'state'].some((name) => filters[name]) || length > maxListed;
   const poller = usePoll(3000, () => load(store, filters.pool, !asMap), [filters.pool, asMap]);

@@ -17,13 +17,11 @@ import { address } from './place.js';
 import { mayRun } from './roles.js';
 import { commandLine } from './taskwords.js';
 import { card, codeBlock, emptyState, facts, link, table, tenantName, tiles } from './ui.js';
-import { Slot, usePoll, view } from './view.js';
+import { Slot, usePoll } from './view.js';
 import { clock, count, mib, num, percent } from './words.js';
 
-export const model = view(ModelPage);
-
 /** @param {ViewProps} props */
-function ModelPage({ store, at }) {
+export function ModelPage({ store, at }) {
   const name = at.filters.model ?? '';
   const [onlyBad, setOnlyBad] = useState(false);
   const [replied, setReplied] = useState(/** @type {string[]} */ ([])); // The server gives some warnings only in its reply to a change.

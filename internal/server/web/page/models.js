@@ -19,7 +19,7 @@ import { all, call } from './net.js';
 import { address, modelAddress } from './place.js';
 import { mayRun } from './roles.js';
 import { emptyState, link, table, tiles } from './ui.js';
-import { Slot, usePoll, view } from './view.js';
+import { Slot, usePoll } from './view.js';
 import { count, num, percent } from './words.js';
 
 const fewRows = 12;
@@ -27,10 +27,8 @@ const fewRows = 12;
 /** @typedef {Awaited<ReturnType<typeof load>>} Loaded */
 /** @typedef {((name: string) => boolean) | null} Match */
 
-export const models = view(Models);
-
 /** @param {ViewProps} props */
-function Models({ store, at, filters: { q: search = '' } }) {
+export function Models({ store, at, filters: { q: search = '' } }) {
   const [minutes, setMinutes] = useState(matchMedia('(max-width: 760px)').matches ? 1 : 2);
   const [onlyBad, setOnlyBad] = useState(false);
   const [added, setAdded] = useState(/** @type {Api<'Model'> | null} */ (null));

@@ -10,7 +10,7 @@ import { call } from './net.js';
 import { address } from './place.js';
 import { mayRun } from './roles.js';
 import { badge, bar, facts, link, table } from './ui.js';
-import { useTopics, useUpdate, view } from './view.js';
+import { useTopics, useUpdate } from './view.js';
 import { clock, count, num, percent, span } from './words.js';
 
 /** @typedef {Api<'Pool'>} Pool */
@@ -23,10 +23,8 @@ const modes = {
   dynamic: 'MIG slices and fractional GPUs. Idle GPUs may be reclaimed.',
 };
 
-export const pools = view(Pools);
-
 /** @param {ViewProps} props */
-function Pools({ store, filters }) {
+export function Pools({ store, filters }) {
   const [outcome, setOutcome] = useState('');
   const update = useUpdate();
   useTopics(store, ['pools']);

@@ -47,7 +47,8 @@ export function quotaButtons(holder, teams, done, refuse) {
   const { name, configured, until } = holder;
   const text = configured ? 'Temporary quota' : 'Set quota';
   async function endNow() {
-    if (!await sure(`End the temporary quota of ${shortName(holder)}?`, 'That of the configuration file returns. No task is stopped.', 'End it')) return;
+    const what = 'That of the configuration file returns. No task is stopped.';
+    if (!await sure(`End the temporary quota of ${shortName(holder)}?`, what, 'End it')) return;
     /** @type {Api<'TenantSpec'>} */
     const body = { default: true, expected: { until, configured } };
     await call(pathOf(holder), { method: 'PUT', body }).then(done, (error) => refuse(error.message));
@@ -89,6 +90,7 @@ function usage({ held_gpus: held, limit_gpus: limit, guarantee_gpus: guarantee, 
       { share: within / most, class: 'held', name: 'guaranteed' },
       { share: (held - within) / most, class: guarantee ? 'over' : 'held', name: 'allocated' },
     ]), mark(guarantee, 'g'), mark(limit, 'l')),
-    h('span', { class: 'dim' }, limit ? `${Math.round(100 * held / limit)} % of its limit` : `${held > guarantee ? 'above' : 'within'} its guarantee`),
+    h('span', { class: 'dim' },
+      limit ? `${Math.round(100 * held / limit)} % of its limit` : `${held > guarantee ? 'above' : 'within'} its guarantee`),
   ];
 }

@@ -7,16 +7,17 @@ import { call } from './net.js';
 import { go } from './place.js';
 import { maySubmit } from './roles.js';
 import { emptyState } from './ui.js';
-import { useTopics, view } from './view.js';
+import { useTopics } from './view.js';
 
 /** @typedef {import('./forms.js').Entries} Entries */
 /** @typedef {{currentTarget: HTMLFormElement}} FormEvent */
 
-export const submit = view(({ store }) => {
+/** @param {ViewProps} props */
+export function Submit({ store }) {
   useTopics(store, ['pools']);
   if (!maySubmit(store.self)) return emptyState('Your token is read-only', "To run a task, sign in with a tenant's token.");
   return store.pools.length > 0 && h(SubmitForm, { store }); // The lists of pools and tenants may arrive after the view.
-});
+}
 
 /** @param {{store: Store}} props */
 function SubmitForm({ store }) {

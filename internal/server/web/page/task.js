@@ -13,12 +13,10 @@ import { TaskLog } from './tasklog.js';
 import { useCard } from './taskuse.js';
 import { hasEnded, taskName } from './taskwords.js';
 import { badge, banner, card, link } from './ui.js';
-import { Slot, usePoll, useTopics, view } from './view.js';
-
-export const task = view(TaskPage);
+import { Slot, usePoll, useTopics } from './view.js';
 
 /** @param {ViewProps} props */
-function TaskPage({ store, at }) {
+export function TaskPage({ store, at }) {
   const [refusal, setRefusal] = useState('');
   const [server, setServer] = useState(/** @type {ReturnType<typeof serverAddress>} */ (undefined)); // what the task has printed
   const past = useRef(/** @type {Api<'Event'>[] | null} */ (null));

@@ -92,8 +92,8 @@ export function detailsCard({ task, detail }, self) {
  * @param {Api<'Event'>} event
  */
 export function isMilestone(event) {
-  return !['gap', 'part.carved', 'part.freed', 'member.started', 'member.exited', 'lease.renewed', 'lease.closing', 'task.forgotten'].includes(event.kind)
-    && !(event.kind === 'task.state' && /** @type {{state: string}} */ (event.fact).state === 'starting');
+  const steps = ['gap', 'part.carved', 'part.freed', 'member.started', 'member.exited', 'lease.renewed', 'lease.closing', 'task.forgotten'];
+  return !steps.includes(event.kind) && !(event.kind === 'task.state' && /** @type {{state: string}} */ (event.fact).state === 'starting');
 }
 
 export const eventsLost = 'The server keeps its latest events in memory, and a restart clears them.';

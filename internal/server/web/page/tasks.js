@@ -14,7 +14,7 @@ import {
   exceptions, meanUse, placeText, requestText, roughSpan, rowBadge, rowLink, slicesOf, startText, taskName, timeLeft, timeSince,
 } from './taskwords.js';
 import { badge, banner, emptyState, link, meter, table, tenantName } from './ui.js';
-import { usePoll, useTopics, view } from './view.js';
+import { usePoll, useTopics } from './view.js';
 import { clock, count, num, percent } from './words.js';
 
 const firstLimit = 20;
@@ -23,10 +23,8 @@ const maxLimit = 1000;
 /** @typedef {Api<'TaskRow'>} Row */
 /** @typedef {'Running' | 'Queued' | 'Ended'} Section */
 
-export const tasks = view(Tasks);
-
 /** @param {ViewProps} props */
-function Tasks({ store, filters: wanted }) {
+export function Tasks({ store, filters: wanted }) {
   const [more, setMore] = useState({ filters: wanted, limit: firstLimit });
   const limit = more.filters === wanted ? more.limit : firstLimit;
   const [refusal, setRefusal] = useState('');

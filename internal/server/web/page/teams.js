@@ -10,7 +10,7 @@ import { askNew, isTeam, pathOf, saveQuota, shortName } from './quota.js';
 import { quotaButtons, quotaTable } from './quotatable.js';
 import { mayAdminister } from './roles.js';
 import { banner, emptyState, link } from './ui.js';
-import { Slot, usePoll, view } from './view.js';
+import { Slot, usePoll } from './view.js';
 import { count } from './words.js';
 
 /** @typedef {import('./quota.js').Holder} Holder */
@@ -24,10 +24,8 @@ import { count } from './words.js';
  * @property {(why: string) => void} refuse
  */
 
-export const teams = view(Teams);
-
 /** @param {ViewProps} props */
-function Teams({ store, at, filters }) {
+export function Teams({ store, at, filters }) {
   const [warning, setWarning] = useState('');
   const [refusal, refuse] = useState('');
   /** @type {() => Promise<[Holder[], Holder[]]>} */

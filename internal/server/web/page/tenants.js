@@ -9,15 +9,13 @@ import { quotaButtons, quotaTable } from './quotatable.js';
 import { mayAdminister } from './roles.js';
 import { addedCard, tokenButton, TokenCard } from './tenanttoken.js';
 import { banner } from './ui.js';
-import { Slot, usePoll, useTopics, view } from './view.js';
+import { Slot, usePoll, useTopics } from './view.js';
 import { count } from './words.js';
 
 /** @typedef {import('./quota.js').Holder} Holder */
 
-export const tenants = view(Tenants);
-
 /** @param {ViewProps} props */
-function Tenants({ store, at, filters }) {
+export function Tenants({ store, at, filters }) {
   const [news, setNews] = useState(/** @type {Content} */ (null));
   const [warning, setWarning] = useState('');
   const [refusal, setRefusal] = useState('');

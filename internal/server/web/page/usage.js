@@ -11,7 +11,7 @@ import { hours, modelSaving, saved, savesOnTasks, spentByModels, taskSaving } fr
 import { roughSpan } from './taskwords.js';
 import { bar, legend, table, tenantName, tiles } from './ui.js';
 import { tokenCards, tokenSource, wentOutCard } from './usagetokens.js';
-import { Slot, usePoll, view } from './view.js';
+import { Slot, usePoll } from './view.js';
 import { clock, count, num, percent } from './words.js';
 
 /** @typedef {Api<'ReportRow'>} Row */
@@ -20,10 +20,8 @@ import { clock, count, num, percent } from './words.js';
 const meanWait = (/** @type {Row} */ row) => (row.placed ? roughSpan(row.mean_wait_s) : '–');
 const idleShare = (/** @type {Row} */ row) => percent(row.held_idle_share);
 
-export const usage = view(Usage);
-
 /** @param {ViewProps} props */
-function Usage({ store, at, filters }) {
+export function Usage({ store, at, filters }) {
   const [tokens] = useState(tokenSource);
   const chosen = [filters.days, filters.from, filters.to].join();
   const poller = usePoll(15000, async () => {

@@ -1,15 +1,9 @@
 // @ts-check
 // What the components of views share: their place in the frame, and the hooks that keep them current.
 import { createPortal } from './vendor/preact.js';
-import { useEffect, useLayoutEffect, useReducer, useRef, useState } from './vendor/hooks.js';
+import { useLayoutEffect, useReducer, useRef, useState } from './vendor/hooks.js';
 import { poll } from './poll.js';
 import { banner } from './ui.js';
-
-/**
- * view marks a component as one that the frame shows for an address.
- * @param {import('preact').FunctionComponent<ViewProps>} component
- */
-export function view(component) { return component; }
 
 /**
  * Slot draws its children in the row above the view, in place of what was there: into is at.title or at.tools.
@@ -84,16 +78,4 @@ export function usePoll(every, load, inputs = []) {
   }, inputs);
   useLayoutEffect(() => poller.close, []);
   return { value, error, fault: banner(error?.message, error?.code === 'unreachable' ? 'unreachable' : ''), now: poller.now, soon: poller.soon };
-}
-
-/**
- * useClock draws the component again every so many milliseconds, for times that are relative to now.
- * @param {number} every
- */
-export function useClock(every) {
-  const update = useUpdate();
-  useEffect(() => {
-    const timer = setInterval(() => { if (!document.hidden) update(); }, every);
-    return () => clearInterval(timer);
-  }, [every]);
 }
