@@ -38,6 +38,14 @@ func Main(m *testing.M) {
 	m.Run()
 }
 
+// Build is for a single test that needs the binary, in a package whose TestMain is not Main.
+func Build(t testing.TB) {
+	t.Helper()
+	if os.Getenv(binaryVariable) == "" {
+		Must(t, build(t.Context()))
+	}
+}
+
 // build updates bin/test/gpupool. Suites that start together take turns, and all but the first find it current.
 func build(ctx context.Context) error {
 	module, err := exec.CommandContext(ctx, "go", "env", "GOMOD").Output()

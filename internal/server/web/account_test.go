@@ -18,6 +18,7 @@ func TestTaskRunsUnderItsTenantsAccount(t *testing.T) {
 	hosttest.Long(t)
 	hosttest.RequireRoot(t, "create Unix accounts")
 	chromium(t)
+	harness.Build(t)
 	dir, err := os.MkdirTemp("/tmp", "web") //nolint:usetesting // Other users must reach it.
 	ok(t, err)
 	t.Cleanup(func() { _ = os.RemoveAll(dir) })
