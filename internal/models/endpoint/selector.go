@@ -3,6 +3,7 @@ package endpoint
 import (
 	"cmp"
 	"errors"
+	"maps"
 	"math"
 	"slices"
 	"sync/atomic"
@@ -61,14 +62,9 @@ type Choice struct {
 	Target
 	IsFirst bool     // among the selector's targets that the tenant may use; a model of its split goes before that
 	Others  []string // that are left to try
-	Skipped []Skip
-	BySplit bool // it went before the targets, by its share
-}
-
-// Skip is a target that a request has gone past. State is that of apitype.ModelSkip.
-type Skip struct {
-	selector.Skip
-	State string
+	Skipped []selector.Skip
+	States  map[selector.Skip]string // see apitype.ModelSkip.State
+	BySplit bool                     // it went before the targets, by its share
 }
 
 var (
@@ -190,16 +186,14 @@ func (t *Ticket) setTarget(name string, r selector.Request, skipped []selector.S
 		return false
 	}
 	others := slices.DeleteFunc(slices.Clone(r.Order), func(other string) bool { return other == name })
-	next := &Choice{Target: Target{name, m}, IsFirst: name == s.firstModel, Others: others}
+	next := &Choice{Target: Target{name, m}, IsFirst: name == s.firstModel, Others: others, Skipped: skipped}
 	next.BySplit = t.Choice() == nil && name == r.Order[0] && !next.IsFirst
-	for _, skip := range skipped {
-		next.Skipped = append(next.Skipped, Skip{skip, e.stateOfSkipped(skip)})
-	}
+	next.States = e.withStates(t.Choice(), skipped)
 	if before := t.Choice(); before != nil { // Each target is listed once, with its latest reason.
-		isOutdated := func(old Skip) bool {
+		isOutdated := func(old selector.Skip) bool {
 			return old.Target == name || slices.ContainsFunc(skipped, func(x selector.Skip) bool { return x.Target == old.Target })
 		}
-		next.Skipped = append(slices.DeleteFunc(slices.Clone(before.Skipped), isOutdated), next.Skipped...)
+		next.Skipped = append(slices.DeleteFunc(slices.Clone(before.Skipped), isOutdated), skipped...)
 	}
 	s.choice.Store(next)
 	s.failure, s.queuedAt = "", now
@@ -213,6 +207,21 @@ func (t *Ticket) setTarget(name string, r selector.Request, skipped []selector.S
 		e.wishes.Add(now, skipped, r.Patience)
 	}
 	return true
+}
+
+// withStates returns the States of an earlier choice, which may be nil, with those of further skips.
+func (e *Endpoint) withStates(before *Choice, skipped []selector.Skip) map[selector.Skip]string {
+	if before == nil && len(skipped) == 0 {
+		return nil
+	}
+	states := map[selector.Skip]string{}
+	if before != nil {
+		maps.Copy(states, before.States)
+	}
+	for _, skip := range skipped {
+		states[skip] = e.stateOfSkipped(skip)
+	}
+	return states
 }
 
 // stateOfSkipped says why a target was slow, and returns "" for any other skip.

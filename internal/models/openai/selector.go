@@ -378,12 +378,12 @@ func (x *exchange) noteSkips() {
 	}
 	skipped := x.ticket.Choice().Skipped
 	if s.lastSkip != nil {
-		skipped = append(slices.Clip(skipped), endpoint.Skip{Skip: *s.lastSkip})
+		skipped = append(slices.Clip(skipped), *s.lastSkip)
 	}
 	u.Split = x.ticket.Choice().BySplit && s.lastSkip == nil
 	for _, skip := range skipped {
 		if skip.Target != u.Target {
-			u.Skipped = append(u.Skipped, apitype.ModelSkip{Model: skip.Target, Reason: skip.Reason, State: skip.State})
+			u.Skipped = append(u.Skipped, apitype.ModelSkip{Model: skip.Target, Reason: skip.Reason, State: x.ticket.Choice().States[skip]})
 		}
 	}
 }
