@@ -7,8 +7,10 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/core/work"
 )
 
 func TestOneOfConcurrentChangesWins(t *testing.T) {
@@ -60,7 +62,8 @@ func TestExpectedTellsNothingAndRefusesNonsense(t *testing.T) {
 }
 
 func TestRepeatedCreation(t *testing.T) {
-	w := start(t, options{})
+	rules := work.BookingRules{MaxDuration: 8 * time.Hour, MaxAdvance: time.Hour, MaxPerTenant: 9, UnusedTimeout: time.Hour}
+	w := start(t, options{pools: []work.Pool{{Name: "main", Mode: work.Dynamic, Booking: rules}}})
 	otherAdmin := w.role("admin", "", false)
 	for path, body := range map[string]string{ // map order is irrelevant
 		"/v1/tokens":   `{"role": "inference", "tenant": %q, "name": "%dh"}`,

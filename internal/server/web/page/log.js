@@ -64,7 +64,7 @@ export function Log({ path, fileName, growing = true, version, controls, childre
   const save = () => download(path({}), fileName).then(() => setRefusal(''), (error) => setRefusal(error.message));
   return h('section', { class: 'card log' },
     h('div', { class: 'row cardhead' }, h('h2', null, 'Log ', h('small', null, refusal || output && coverage(output, lines.length))), controls,
-      h('input', { type: 'search', placeholder: 'Search the whole log', 'aria-label': 'Filter the log', maxLength: 256, onInput }),
+      h('input', { type: 'search', placeholder: 'Search the log', 'aria-label': 'Filter the log', maxLength: 256, onInput }),
       h('button', { onClick: save }, 'Download')),
     children, poller.fault,
     h('div', { class: 'terminal', tabIndex: 0, role: 'region', 'aria-label': 'Output', ref: screen, onScroll },
@@ -102,7 +102,7 @@ function linesOf({ text, search }) { return search ? text.split('\n').flatMap(te
  */
 function coverage({ text, search, lacks, absent }, shown) {
   const cut = text.split('\n').length > lastLines || new Blob([text]).size >= lastBytes;
-  if (!search || absent) return cut ? `last ${num(shown)} lines` : lacks;
+  if (!search || absent) return cut ? `last ${num(shown || lastLines)} lines` : lacks; // Blank lines at the end are not shown.
   return [`${cut ? 'the last ' : ''}${count(shown, 'matching line')} of all that is retained`, lacks].filter(Boolean).join('; ');
 }
 
