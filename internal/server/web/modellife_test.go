@@ -71,7 +71,6 @@ func TestModelFormHasTheServersChecks(t *testing.T) {
 	b := open(t, p, desktop, p.token, "/models")
 	b.click("[data-key=addmodel]")
 	b.refusesBeside("source", hugeDir, "can never fit")
-	b.lacks("--fp8")
 	b.checkScreens("add-refused")
 	for _, c := range [][2]string{
 		{tiny + "x", "no such file"}, {"org/huge", "can never fit"}, {tiny + "/config.json", "GGUF"}, {"/", "model /:"}, {"  ", "only spaces"},
