@@ -58,6 +58,7 @@ func TestModelTimeline(t *testing.T) {
 		b.sees("The queue is empty")
 		b.exec(fmt.Sprintf(`const real = fetch, answers = %s; window.fetch = async (url, options) => {
 			const answer = answers[url.split('?')[0]]
+			if (url.includes('search=onerror')) return Response.json({...answer, requests: answer.requests.slice(0, 1)})
 			return answer ? Response.json(answer) : real(url, options)
 		}`, fortyModels(p)))
 		check := func(name string, texts ...string) {
