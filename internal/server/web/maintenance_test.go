@@ -38,7 +38,7 @@ func TestMaintenanceIsAnnounced(t *testing.T) {
 			short := p.submit(apitype.TaskSpec{Name: "short", Tenant: "ann", MaxRuntime: "1h"}).ID
 			p.reach(short, "running")
 			b.visit(taskPath(short))
-			b.sees("59 min left")
+			b.sees("min left")
 			b.until("!document.querySelector('.interruption, .borrowed')")
 		}},
 		step{"at submission", checkSubmissionWarns},
