@@ -13,7 +13,7 @@ export function nextGPUCard(next, store) {
   const [later, why] = nextGPUText(next);
   const answer = next.ends_by ? `Now, if it ends by ${clock(next.ends_by)}` : later;
   return h('section', { class: 'card nextgpu' }, h('h2', null, 'A GPU for you', store.pools.length > 1 && ` in pool ${next.pool}`),
-    h('div', { class: 'big' }, answer), h('small', null, next.ends_by && `Give it a time limit. Otherwise: ${later}. `, why),
+    h('div', { class: 'big' }, answer), h('small', null, next.ends_by ? `Give it a time limit. Otherwise: ${later[0].toLowerCase()}${later.slice(1)}.` : why),
     !!next.kinds?.length && h('p', null, h('small', null,
       `This counts only ${next.kinds.join(' and ')}, the pool's default kind. A task can ask for another, as in 1:KIND.`)));
 }
