@@ -169,6 +169,7 @@ func TestSelectorSeesAHold(t *testing.T) {
 		unittest.Contains(t, "the held one", context.Cause(ctx), ErrMoved.Error())
 		e, err := held.WaitForEngine(t.Context())
 		unittest.Equal(t, "its next engine", fmt.Sprint(e.Name, err, held.Choice().Skipped), "small<nil> [{m queued}]")
+		unittest.Equal(t, "what m was", fmt.Sprint(held.Choice().States), "map[{m queued}:busy]")
 		unittest.Equal(t, "the one that was sent", sent.Choice().Name, "m")
 		unittest.Equal(t, "afterwards", f.outlook("m").Admits, true)
 	})
