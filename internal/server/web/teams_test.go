@@ -76,6 +76,9 @@ func checkTemporaryQuota(b *tab, p *pool) {
 	b.accepts("limit_gpus", "3", "until", inDays(1))
 	b.sees("then quota limit 1")
 	b.checkLooks("temporary")
+	if lines := js[int](b, "Math.max(...[...document.querySelectorAll('.list th a')].map(a => a.getClientRects().length))"); lines > 3 {
+		b.t.Errorf("a tenant's name takes %d lines", lines)
+	}
 	b.click("[data-key=end-filed]")
 	b.accepts()
 	b.lacks("then quota limit 1")

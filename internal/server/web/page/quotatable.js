@@ -24,7 +24,7 @@ export function quotaTable(caption, rows, actions, empty) {
   /** @type {(row: Holder, path: string, query: object, text: string) => Content} */
   const tenantLink = (row, path, query, text) => (isTeam(row) ? text : link(address(path, { ...query, tenant: row.name }), null, text));
   return table(caption, [
-    { name: 'Tenant', cell: (row) => (isTeam(row) ? h('strong', null, 'The team') : tenantLink(row, '/', {}, row.name)) },
+    { name: 'Tenant', class: 'holdername', cell: (row) => (isTeam(row) ? h('strong', null, 'The team') : tenantLink(row, '/', {}, row.name)) },
     { name: 'Allocated', class: 'n', cell: (row) => num(row.held_gpus) },
     { name: 'Quota limit', class: 'n', cell: (row) => quota(row, row.limit_gpus) },
     { name: 'Guaranteed', class: 'n', cell: (row) => quota(row, row.guarantee_gpus) },
@@ -32,7 +32,7 @@ export function quotaTable(caption, rows, actions, empty) {
     { name: 'Running', class: 'n', cell: (row) => ofMost(row.running, row.max_running) },
     { name: 'Queued', class: 'n', cell: (row) => tenantLink(row, '/tasks', { state: 'queued' }, ofMost(row.waiting, row.max_waiting)) },
     { name: 'Weight', class: 'n', cell: (row) => num(row.weight) },
-    actions && { name: 'Actions', class: 'n acts', cell: actions },
+    actions && { name: 'Actions', class: 'n acts wraps', cell: actions },
   ], rows, empty, (row) => row.name);
 }
 
