@@ -698,6 +698,9 @@ components:
           description: Since when the task has not used its GPUs
           format: date-time
           type: string
+        interruption:
+          $ref: "#/components/schemas/Interruption"
+          description: The booking that preempts the task unless it ends sooner
         name:
           type: string
         phase:
@@ -797,6 +800,18 @@ components:
       required:
         - first
       type: object
+    Interruption:
+      additionalProperties: false
+      properties:
+        at:
+          format: date-time
+          type: string
+        maintenance:
+          description: The booking has all GPUs of the pool
+          type: boolean
+      required:
+        - at
+      type: object
     Judged:
       additionalProperties: false
       properties:
@@ -836,6 +851,10 @@ components:
             - task
             - parked
             - reserve
+          type: string
+        from:
+          description: The start of a booking that has not begun. Tasks that end by then may use the GPU
+          format: date-time
           type: string
         lendable:
           description: Tasks that agreed to be preempted may borrow it now
@@ -1406,6 +1425,9 @@ components:
         download:
           $ref: "#/components/schemas/DownloadProgress"
           description: Present while the server downloads its source
+        failing:
+          description: It is not awake because its last start or the preparation of its files has failed, or it is remote and its last request has
+          type: boolean
         fit:
           $ref: "#/components/schemas/ModelFit"
           description: Expected memory needs of the model, and which models can share a GPU with it. Returned only to operators and admins, and not in lists
@@ -1558,11 +1580,15 @@ components:
             $ref: "#/components/schemas/RequestSummary"
           description: Of each model's and selector's listed requests, whatever their age
           type: object
+        matching:
+          description: Requests that match the filters, also those that are not listed
+          format: int64
+          type: integer
         now:
           format: date-time
           type: string
         requests:
-          description: Recent requests, up to 50 per model, newest first; a tenant sees only its own
+          description: Recent requests, up to 50 per model and selector and 50 refusals, newest first; a tenant sees only its own
           items:
             $ref: "#/components/schemas/ModelRequest"
           type:
@@ -1577,8 +1603,13 @@ components:
         total:
           $ref: "#/components/schemas/RequestSummary"
           description: Of all requests that ended in the period, also those that are not listed
+        unsearched:
+          description: Which requests the filters were not applied to
+          type: string
       required:
         - now
+        - matching
+        - unsearched
         - total
       type: object
     ModelCache:
@@ -2029,6 +2060,12 @@ components:
             - proven
             - failed
           type: string
+        use:
+          description: "serving: it has worked, and answers the model's requests. next: new engines get it, but it has not worked yet"
+          enum:
+            - serving
+            - next
+          type: string
       required:
         - number
         - state
@@ -2216,6 +2253,13 @@ components:
             $ref: "#/components/schemas/RemoteUsage"
           description: What remote models answered, by the went_out of the request log
           type: object
+        why_out:
+          description: The same as went_out, with its reasons in words
+          items:
+            $ref: "#/components/schemas/RemoteReason"
+          type:
+            - array
+            - "null"
       required:
         - days
         - hours
@@ -2279,6 +2323,9 @@ components:
           type:
             - array
             - "null"
+        split:
+          description: Its model got it by a share of the selector's split
+          type: boolean
         start_s:
           description: Seconds that it waited for its engine's cold start
           format: double
@@ -2316,6 +2363,9 @@ components:
             - cold
             - full
             - failing
+          type: string
+        why_target:
+          description: Why its selector did not simply use the first target, in words; not in the log
           type: string
       required:
         - at
@@ -2455,6 +2505,13 @@ components:
           description: A code; docs/selectors.md lists them
           examples:
             - slow
+          type: string
+        state:
+          description: "For the reasons slow and queued: what the target was then"
+          enum:
+            - busy
+            - asleep
+            - cold
           type: string
       required:
         - model
@@ -2921,6 +2978,12 @@ components:
     ModelUpdate:
       additionalProperties: false
       properties:
+        expected:
+          additionalProperties: {}
+          description: The values that the caller saw in the model's definition, by JSON key; null for a default. If one has changed since, and not to its new value, the answer is 409 and nothing changes
+          type:
+            - object
+            - "null"
         fields:
           description: JSON keys of the fields to change. One that spec leaves out returns to its default
           examples:
@@ -3053,9 +3116,20 @@ components:
         blocked:
           $ref: "#/components/schemas/Reason"
           description: The quota limit that the task would exceed
+        ends_by:
+          description: None is available, but a task whose time limit ends by then would start now
+          format: date-time
+          type: string
         guaranteed:
           description: The task would be within its tenant's guaranteed quota, and may preempt borrowers
           type: boolean
+        kinds:
+          description: The only kinds of GPU that are counted, because a task that names none gets the pool's default kind
+          items:
+            type: string
+          type:
+            - array
+            - "null"
         may_start_sooner:
           description: A task of unknown length could end before start
           type: boolean
@@ -3527,6 +3601,12 @@ components:
     PoolMode:
       additionalProperties: false
       properties:
+        expected:
+          additionalProperties: {}
+          description: The values that the client saw of the fields that it changes, by their keys in a pool. If one differs now, the answer is 409, and nothing changes
+          type:
+            - object
+            - "null"
         mode:
           description: "static: whole, exclusive GPUs. shadow: like static, but reports what dynamic would do. dynamic: MIG slices and fractional GPUs; idle GPUs are reclaimed"
           enum:
@@ -3545,6 +3625,10 @@ components:
           examples:
             - conflict
           type: string
+        current:
+          additionalProperties: {}
+          description: The present values of the fields that differ from those in the request's expected
+          type: object
         detail:
           description: Human-readable explanation, with the next step
           type: string
@@ -3597,6 +3681,10 @@ components:
           type: integer
         failed:
           description: "Ended without success: includes expired and cancelled"
+          format: int64
+          type: integer
+        parked:
+          description: Those of running that are parked
           format: int64
           type: integer
         rerun_as:
@@ -3685,6 +3773,28 @@ components:
           type: array
       required:
         - items
+      type: object
+    RemoteReason:
+      additionalProperties: false
+      properties:
+        completion_tokens:
+          format: int64
+          type: integer
+        prompt_tokens:
+          format: int64
+          type: integer
+        requests:
+          format: int64
+          type: integer
+        why:
+          examples:
+            - while a better model was full
+          type: string
+      required:
+        - why
+        - requests
+        - prompt_tokens
+        - completion_tokens
       type: object
     RemoteUsage:
       additionalProperties: false
@@ -4655,6 +4765,9 @@ components:
         model:
           description: As the selector names it
           type: string
+        remote:
+          description: It is a remote model, so its prompts leave this server
+          type: boolean
         requests:
           description: Requests that ended with this target
           format: int64
@@ -4665,6 +4778,11 @@ components:
             type: integer
           description: Requests that another target got instead, by reason
           type: object
+        why_skipped:
+          description: The same in words
+          examples:
+            - 2 when it had failed recently
+          type: string
       required:
         - model
         - requests
@@ -4834,6 +4952,9 @@ components:
           description: Its index in the array
           format: int64
           type: integer
+        interruption:
+          $ref: "#/components/schemas/Interruption"
+          description: The booking that preempts the task unless it ends sooner
         kind:
           description: GPU model that it has, or last had
           examples:
@@ -4950,6 +5071,10 @@ components:
           format: int64
           type: integer
         priority:
+          type: string
+        quota_room_at:
+          description: "For a task that waits for its quota limit: when it fits under that, if its tenant's tasks run to their time limits"
+          format: date-time
           type: string
         reason:
           $ref: "#/components/schemas/Reason"
@@ -5090,6 +5215,12 @@ components:
           type:
             - string
             - "null"
+        expected:
+          additionalProperties: {}
+          description: The values that the client saw of the fields that it changes, by their keys in a task. If one differs now, the answer is 409, and nothing changes
+          type:
+            - object
+            - "null"
         kind:
           description: Models of GPU that it accepts, as after the colon in a submission's gpus
           examples:
@@ -5168,6 +5299,14 @@ components:
       properties:
         count:
           description: Number of tasks that the row stands for
+          format: int64
+          type: integer
+        held:
+          description: Those of its tasks that are on hold
+          format: int64
+          type: integer
+        parked:
+          description: Those of its tasks that are parked
           format: int64
           type: integer
         progress:
@@ -5807,6 +5946,12 @@ components:
           type:
             - boolean
             - "null"
+        expected:
+          additionalProperties: {}
+          description: The values that the client saw of the fields that it changes, by their keys in a tenant; a name of null means that it must not exist. If one differs now, the answer is 409, and nothing changes
+          type:
+            - object
+            - "null"
         fields:
           description: "The only settings to change, separated by commas: limit_gpus, guarantee_gpus, max_waiting, max_running, weight, gpu_models, cpus, memory_mib or team. Default: those that differ from the settings in force"
           examples:
@@ -6090,6 +6235,12 @@ components:
     TokenUpdate:
       additionalProperties: false
       properties:
+        expected:
+          additionalProperties: {}
+          description: The values that the client saw of the fields that it changes, by their keys in a token's limits. If one differs now, the answer is 409, and nothing changes
+          type:
+            - object
+            - "null"
         expires_in:
           description: "Lifetime from now: a duration, or never; default: unchanged"
           examples:
@@ -6446,6 +6597,14 @@ paths:
     post:
       description: For tenants, operators and admins.
       operationId: make-booking
+      parameters:
+        - description: Repeating a request with the same key and body returns the same task, lease or booking; another body is a conflict
+          in: header
+          name: Idempotency-Key
+          schema:
+            description: Repeating a request with the same key and body returns the same task, lease or booking; another body is a conflict
+            maxLength: 256
+            type: string
       requestBody:
         content:
           application/json:
@@ -7026,11 +7185,11 @@ paths:
       description: For tenants, operators and admins.
       operationId: create-lease
       parameters:
-        - description: Repeating a request with the same key and body returns the same task; another body is a conflict
+        - description: Repeating a request with the same key and body returns the same task, lease or booking; another body is a conflict
           in: header
           name: Idempotency-Key
           schema:
-            description: Repeating a request with the same key and body returns the same task; another body is a conflict
+            description: Repeating a request with the same key and body returns the same task, lease or booking; another body is a conflict
             maxLength: 256
             type: string
         - description: "W3C Trace Context: the task's trace joins this one, and its process gets it as TRACEPARENT. A malformed value is ignored"
@@ -7240,13 +7399,37 @@ paths:
             maximum: 60
             minimum: 1
             type: integer
-        - description: List only the requests that were slow or failed
+        - description: List only the requests that were slow, failed or were refused
           explode: false
           in: query
           name: only_bad
           schema:
-            description: List only the requests that were slow or failed
+            description: List only the requests that were slow, failed or were refused
             type: boolean
+        - description: List only the requests for this model, selector or alias
+          explode: false
+          in: query
+          name: model
+          schema:
+            description: List only the requests for this model, selector or alias
+            maxLength: 256
+            type: string
+        - description: List only the requests with all these words in the names or aliases of their model and selector
+          explode: false
+          in: query
+          name: search
+          schema:
+            description: List only the requests with all these words in the names or aliases of their model and selector
+            maxLength: 1024
+            type: string
+        - description: List only the requests with this X-Request-Id
+          explode: false
+          in: query
+          name: id
+          schema:
+            description: List only the requests with this X-Request-Id
+            maxLength: 256
+            type: string
       responses:
         "200":
           content:
@@ -7440,12 +7623,26 @@ paths:
       description: For operators and admins. Clients call it through OpenAI's and Anthropic's APIs at /v1, and reach its engine's other routes below /models/NAME/.
       operationId: put-model
       parameters:
+        - description: Repeating a request with the same key and body returns the first answer, for an hour or until the server restarts; another body is a conflict
+          in: header
+          name: Idempotency-Key
+          schema:
+            description: Repeating a request with the same key and body returns the first answer, for an hour or until the server restarts; another body is a conflict
+            maxLength: 256
+            type: string
         - description: Only check the model
           explode: false
           in: query
           name: dry_run
           schema:
             description: Only check the model
+            type: boolean
+        - description: "Replace no model: the answer is 409 if one has this name"
+          explode: false
+          in: query
+          name: only_new
+          schema:
+            description: "Replace no model: the answer is 409 if one has this name"
             type: boolean
       requestBody:
         content:
@@ -7573,6 +7770,14 @@ paths:
           required: true
           schema:
             description: Name or alias of the model; a slash in it is written %2F, and the names . and .. follow %20
+            maxLength: 256
+            type: string
+        - description: Only the lines that have each of these words, in any case. The whole log is searched, and tail counts matches. Not with follow
+          explode: false
+          in: query
+          name: search
+          schema:
+            description: Only the lines that have each of these words, in any case. The whole log is searched, and tail counts matches. Not with follow
             maxLength: 256
             type: string
         - description: Keep sending new output, also of engines that start later
@@ -7731,6 +7936,16 @@ paths:
           name: to
           schema:
             description: "Number of the revision; default: revert the last change, also of a setting that applies at once"
+            format: int64
+            maximum: 9007199254740992
+            minimum: 0
+            type: integer
+        - description: Number of the latest revision that the caller saw. If there is a later one, the answer is 409
+          explode: false
+          in: query
+          name: latest
+          schema:
+            description: Number of the latest revision that the caller saw. If there is a later one, the answer is 409
             format: int64
             maximum: 9007199254740992
             minimum: 0
@@ -8396,11 +8611,11 @@ paths:
       description: For tenants, operators and admins.
       operationId: submit-task
       parameters:
-        - description: Repeating a request with the same key and body returns the same task; another body is a conflict
+        - description: Repeating a request with the same key and body returns the same task, lease or booking; another body is a conflict
           in: header
           name: Idempotency-Key
           schema:
-            description: Repeating a request with the same key and body returns the same task; another body is a conflict
+            description: Repeating a request with the same key and body returns the same task, lease or booking; another body is a conflict
             maxLength: 256
             type: string
         - description: "W3C Trace Context: the task's trace joins this one, and its process gets it as TRACEPARENT. A malformed value is ignored"
@@ -8673,6 +8888,13 @@ paths:
             maximum: 9007199254740992
             minimum: 1
             type: integer
+        - description: Repeating a request with the same key and body returns the first answer, for an hour or until the server restarts; another body is a conflict
+          in: header
+          name: Idempotency-Key
+          schema:
+            description: Repeating a request with the same key and body returns the first answer, for an hour or until the server restarts; another body is a conflict
+            maxLength: 256
+            type: string
       requestBody:
         content:
           application/json:
@@ -8995,6 +9217,14 @@ paths:
             maximum: 9007199254740992
             minimum: 1
             type: integer
+        - description: Only the lines that have each of these words, in any case. The whole log is searched, and tail counts matches. Not with follow
+          explode: false
+          in: query
+          name: search
+          schema:
+            description: Only the lines that have each of these words, in any case. The whole log is searched, and tail counts matches. Not with follow
+            maxLength: 256
+            type: string
         - description: Index of the gang member
           explode: false
           in: query
@@ -9434,6 +9664,13 @@ paths:
             description: Name of the tenant or team
             maxLength: 128
             type: string
+        - description: Repeating a request with the same key and body returns the first answer, for an hour or until the server restarts; another body is a conflict
+          in: header
+          name: Idempotency-Key
+          schema:
+            description: Repeating a request with the same key and body returns the first answer, for an hour or until the server restarts; another body is a conflict
+            maxLength: 256
+            type: string
       requestBody:
         content:
           application/json:
@@ -9558,6 +9795,13 @@ paths:
             maxLength: 128
             pattern: ^([A-Za-z0-9][A-Za-z0-9._-]*|[*])$
             patternDescription: letters, digits and . _ -, beginning with a letter or digit; or * for the defaults
+            type: string
+        - description: Repeating a request with the same key and body returns the first answer, for an hour or until the server restarts; another body is a conflict
+          in: header
+          name: Idempotency-Key
+          schema:
+            description: Repeating a request with the same key and body returns the first answer, for an hour or until the server restarts; another body is a conflict
+            maxLength: 256
             type: string
       requestBody:
         content:
@@ -9776,6 +10020,14 @@ paths:
     post:
       description: For tenants, operators and admins. Other than admins, only signed-in users may, and only inference keys of their own tenant.
       operationId: make-token
+      parameters:
+        - description: Repeating a request with the same key and body returns the first answer, for an hour or until the server restarts; another body is a conflict
+          in: header
+          name: Idempotency-Key
+          schema:
+            description: Repeating a request with the same key and body returns the first answer, for an hour or until the server restarts; another body is a conflict
+            maxLength: 256
+            type: string
       requestBody:
         content:
           application/json:
@@ -9870,6 +10122,13 @@ paths:
           schema:
             description: ID of the token
             maxLength: 64
+            type: string
+        - description: Repeating a request with the same key and body returns the first answer, for an hour or until the server restarts; another body is a conflict
+          in: header
+          name: Idempotency-Key
+          schema:
+            description: Repeating a request with the same key and body returns the first answer, for an hour or until the server restarts; another body is a conflict
+            maxLength: 256
             type: string
       requestBody:
         content:

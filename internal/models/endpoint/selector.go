@@ -3,12 +3,14 @@ package endpoint
 import (
 	"cmp"
 	"errors"
+	"maps"
 	"math"
 	"slices"
 	"sync/atomic"
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/models/phase"
 	"github.com/gpupool/gpupool/internal/models/resolve"
 	"github.com/gpupool/gpupool/internal/models/schedule"
 	"github.com/gpupool/gpupool/internal/models/schedule/event"
@@ -61,6 +63,8 @@ type Choice struct {
 	IsFirst bool     // among the selector's targets that the tenant may use; a model of its split goes before that
 	Others  []string // that are left to try
 	Skipped []selector.Skip
+	States  map[selector.Skip]string // see apitype.ModelSkip.State
+	BySplit bool                     // it went before the targets, by its share
 }
 
 var (
@@ -183,6 +187,8 @@ func (t *Ticket) setTarget(name string, r selector.Request, skipped []selector.S
 	}
 	others := slices.DeleteFunc(slices.Clone(r.Order), func(other string) bool { return other == name })
 	next := &Choice{Target: Target{name, m}, IsFirst: name == s.firstModel, Others: others, Skipped: skipped}
+	next.BySplit = t.Choice() == nil && name == r.Order[0] && !next.IsFirst
+	next.States = e.withStates(t.Choice(), skipped)
 	if before := t.Choice(); before != nil { // Each target is listed once, with its latest reason.
 		isOutdated := func(old selector.Skip) bool {
 			return old.Target == name || slices.ContainsFunc(skipped, func(x selector.Skip) bool { return x.Target == old.Target })
@@ -201,6 +207,35 @@ func (t *Ticket) setTarget(name string, r selector.Request, skipped []selector.S
 		e.wishes.Add(now, skipped, r.Patience)
 	}
 	return true
+}
+
+// withStates returns the States of an earlier choice, which may be nil, with those of further skips.
+func (e *Endpoint) withStates(before *Choice, skipped []selector.Skip) map[selector.Skip]string {
+	if before == nil && len(skipped) == 0 {
+		return nil
+	}
+	states := map[selector.Skip]string{}
+	if before != nil {
+		maps.Copy(states, before.States)
+	}
+	for _, skip := range skipped {
+		states[skip] = e.stateOfSkipped(skip)
+	}
+	return states
+}
+
+// stateOfSkipped says why a target was slow, and returns "" for any other skip.
+func (e *Endpoint) stateOfSkipped(skip selector.Skip) string {
+	m := e.Catalogue().FindTarget(skip.Target, "")
+	switch {
+	case skip.Reason != selector.Slow && skip.Reason != selector.Queued, m == nil, m.IsRemote():
+		return ""
+	case e.outlookOf(skip.Target).Awake:
+		return "busy"
+	case e.hasEngine(m.EngineName()):
+		return string(phase.Asleep)
+	}
+	return string(phase.Cold)
 }
 
 // isUnready reports whether a model can neither start nor use an engine that it already has.

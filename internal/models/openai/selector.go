@@ -380,9 +380,10 @@ func (x *exchange) noteSkips() {
 	if s.lastSkip != nil {
 		skipped = append(slices.Clip(skipped), *s.lastSkip)
 	}
+	u.Split = x.ticket.Choice().BySplit && s.lastSkip == nil
 	for _, skip := range skipped {
 		if skip.Target != u.Target {
-			u.Skipped = append(u.Skipped, apitype.ModelSkip{Model: skip.Target, Reason: skip.Reason})
+			u.Skipped = append(u.Skipped, apitype.ModelSkip{Model: skip.Target, Reason: skip.Reason, State: x.ticket.Choice().States[skip]})
 		}
 	}
 }

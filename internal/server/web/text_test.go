@@ -18,11 +18,12 @@ func TestUsersText(t *testing.T) {
 	server := httptest.NewServer(web.New(http.NotFoundHandler()))
 	t.Cleanup(server.Close)
 	b := open(t, &pool{url: server.URL}, desktop, "", "/")
-	b.exec(`for (const name of ['terminal', 'markdown', 'notebook', 'dom']) Object.assign(window, await import('/page/' + name + '.js'))`)
+	b.exec(`for (const name of ['terminal', 'markdown', 'notebook', 'vendor/preact']) Object.assign(window, await import('/page/' + name + '.js'))
+		window.drawn = (content) => { const box = document.createElement('div'); render(content, box); return box }`)
 	const (
 		screen  = "terminalLines(%s).map(line => line.map(run => run.style ? `{${run.style}:${run.text}}` : run.text).join('')).join('|')"
-		html    = "el('div', null, markdown(%s)).innerHTML"
-		code    = "el('div', null, markdown(%s)).querySelector('pre').textContent"
+		html    = "drawn(markdown(%s)).innerHTML"
+		code    = "drawn(markdown(%s)).querySelector('pre').textContent"
 		address = "serverAddress(%s)?.url ?? ''"
 	)
 	for _, c := range []struct{ script, input, want string }{
@@ -35,9 +36,9 @@ func TestUsersText(t *testing.T) {
 		{screen, "old\x1b[2J\x1b[Hnew", "old|new"},
 		{screen, "\x1b[999999999B\x1b[999999999Cx", "|" + strings.Repeat(" ", 500) + "x"},
 		{html, "**a** `<b>` 2 * 3 * 4 ![x](y)", "<p><strong>a</strong> <code>&lt;b&gt;</code> 2 * 3 * 4 ![x](y)</p>"},
-		{html, "|a|\n|-|\n|b|", "<table><thead><tr><th>a</th></tr></thead><tbody><tr><td>b</td></tr></tbody></table>"},
+		{html, "|a|\n|-|\n|b|", `<div class="scrolls" tabindex="0"><table><thead><tr><th>a</th></tr></thead><tbody><tr><td>b</td></tr></tbody></table></div>`},
 		{html, "***a*** **b *c* d** *e **f** g*", "<p><strong><em>a</em></strong> <strong>b <em>c</em> d</strong> <em>e <strong>f</strong> g</em></p>"},
-		{html, "|a \\| b|\n|-|", "<table><thead><tr><th>a | b</th></tr></thead><tbody></tbody></table>"},
+		{html, "|a \\| b|\n|-|", `<div class="scrolls" tabindex="0"><table><thead><tr><th>a | b</th></tr></thead><tbody></tbody></table></div>`},
 		{code, "  ```py\n  # **a**\n      b", "# **a**\n    b"},
 		{code, "````\n```\n````\nafter", "```"},
 		{address, "http://0.0.0.0:8888/lab?token=a1\nhttp://localhost:6006/", "http://localhost:8888/lab?token=a1"},

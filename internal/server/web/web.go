@@ -20,7 +20,7 @@ import (
 	"github.com/gpupool/gpupool/client/apitype"
 )
 
-//go:embed page
+//go:embed page/*.* page/vendor/*.js page/vendor/LICENSE
 var files embed.FS
 
 // contentSecurityPolicy protects the token in the browser. It allows only same-origin resources, and forbids inline
@@ -110,7 +110,7 @@ func assetName(p string) string {
 	}
 	view, rest, hasRest := strings.Cut(strings.TrimPrefix(p, "/"), "/")
 	switch view {
-	case "", "models", "chat", "usage", "submit", "keys", "bookings", "pools", "tenants", "events":
+	case "", "models", "chat", "usage", "submit", "keys", "bookings", "pools", "tenants", "teams", "events":
 		if !hasRest {
 			return "index.html"
 		}

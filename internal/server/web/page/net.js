@@ -10,6 +10,7 @@ export class Refused extends Error {
     this.code = problem.code || '';
     this.field = problem.field || problem.errors?.[0]?.where.match(/^\w+\.(?:spec\.)?(\w+)/)?.[1];
     this.retryAfter = problem.retry_after_s || 0;
+    this.current = problem.current;
   }
 }
 
@@ -22,12 +23,13 @@ const here = (sentence) => sentence.replace(/\b(\d{4}-\d\d-\d\d) (\d\d:\d\d(?::\
     : t.toLocaleString('en-GB', { weekday: 'short', day: 'numeric', month: 'short', ...clock }).replace(',', '');
 });
 // Only these keys hold the server's sentences. Users' text, such as a command, must stay as it is.
-const sentenceKeys = new Set(['message', 'detail', 'sooner', 'text']);
+const sentenceKeys = new Set(['message', 'detail', 'sooner', 'text', 'borrowed', 'notice', 'warning', 'affects', 'problem', 'behind']);
 const localise = (value) => (typeof value === 'string' ? here(value) : Array.isArray(value) ? value.map(localise) : value);
 const parse = (json) => JSON.parse(json, (key, value) => (sentenceKeys.has(key) ? localise(value) : value));
 
 // With relayed, the answer may be an engine's, whose 401 says nothing about the user's token.
-export async function open(path, { method = 'GET', body, headers = {}, signal, token = current(), keepalive, relayed } = {}) {
+export async function open(path, options) {
+  const { method = 'GET', body, headers = {}, signal, token = current(), keepalive, relayed } = options ?? {};
   // Lists of tasks then have only the beginning of a long command.
   const all = { Authorization: 'Bearer ' + token, Prefer: 'return=minimal', ...headers };
   if (body !== undefined) all['Content-Type'] = 'application/json';
