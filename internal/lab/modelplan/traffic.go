@@ -89,14 +89,13 @@ func (p *planner) matchModels(specs []apitype.ModelSpec, log *workload.RequestLo
 	var missing, foreign []string
 	used, bases = map[string]bool{}, map[string]bool{}
 	for _, name := range log.Names {
-		if i := findModel(specs, name); i >= 0 && specs[i].IsRemote() {
-			foreign = append(foreign, name)
-		} else if i >= 0 {
+		switch i := findModel(specs, name); {
+		case i >= 0 && !specs[i].IsRemote():
 			used[specs[i].Name] = true
 			bases[specs[i].Base] = true
-		} else if p.Config != "" && p.Prometheus == "" && !workload.IsRemote(name) { // Servers also remember removed models.
+		case i < 0 && p.Config != "" && p.Prometheus == "" && !workload.IsRemote(name): // Servers also remember removed models.
 			missing = append(missing, name)
-		} else {
+		default:
 			foreign = append(foreign, name)
 		}
 	}

@@ -53,7 +53,7 @@ func TestExpectedTellsNothingAndRefusesNonsense(t *testing.T) {
 	if a := w.call(w.bobToken, "POST", path, `{"ttl": "1h", "expected": {"name": "x"}}`); a.status != http.StatusNotFound {
 		t.Errorf("another tenant got %d %s", a.status, a.body)
 	}
-	if a := w.call(w.aliceToken, "POST", path, `{"ttl": "1h", "expected": {"nmae": "x"}}`); !strings.Contains(a.body, "unknown field") {
+	if a := w.call(w.aliceToken, "POST", path, `{"ttl": "1h", "expected": {"absent": "x"}}`); !strings.Contains(a.body, "unknown field") {
 		t.Errorf("a mistyped field got %d %s", a.status, a.body)
 	}
 	if a := w.call(w.adminToken, "PUT", "/v1/pools/main/mode", `{"mode": "static", "expected": {"mode": "shadow"}}`); a.status != http.StatusConflict {

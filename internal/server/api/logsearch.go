@@ -19,7 +19,7 @@ const maxSearchedLine = 64 << 10
 const maxFoundBytes = 1 << 20
 
 // controlSequence matches what colours a line or moves the cursor (ECMA-48), which its reader does not see.
-var controlSequence = regexp.MustCompile(`\x1b\[[0-?]*[ -/]*[@-~]`)
+var controlSequence = regexp.MustCompile(`\x1b\[[0-?]*[\x20-\x2f]*[@-~]`)
 
 // searchLog passes on those lines of what write writes that have each word of search: the last tail, or all if that is 0.
 // A carriage return ends a line too, so that each state of a progress bar is one.
