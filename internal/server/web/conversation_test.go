@@ -145,3 +145,30 @@ func TestThoughtsTablesAndReloads(t *testing.T) {
 	b.sees("Stopped.")
 	b.until("!document.querySelector('.chat [role=alert]')")
 }
+
+// The record of a refusal has no target. Its model is the one that was asked for, or none if the body was never read.
+func TestChatShowsARefusal(t *testing.T) {
+	p := serveForBrowser(t, "1x1xH100-80GB", "limits: {model_tokens: 10}\n")
+	p.addCanned("small")
+	p.put(apitype.ModelSpec{Name: "auto", Targets: []string{"small"}})
+	b := open(t, p, desktop, p.tenant("ann", apitype.TenantSpec{}), "/chat?model=auto")
+	refused := func(question, why string) {
+		t.Helper()
+		b.say(question)
+		b.sees(why)
+		b.until("gpupool.store.conversation.turns.at(-1).timing")
+		b.exec("await new Promise(requestAnimationFrame); await new Promise(requestAnimationFrame)")
+		const shown = "[...document.querySelectorAll('.turn:last-child :is(.speaker, .fault a)')].map((e) => e.innerText).join(': ')"
+		if got := js[string](b, shown); got != "auto: Open the page of auto" {
+			t.Errorf("the refusal of %q is shown as %q", question, got)
+		}
+	}
+	b.exec(`const real = fetch; window.fetch = (path, how) => {
+		if (how.method === 'GET') return real(path, how)
+		return (window.fetch = real)(path, {...how, body: JSON.stringify({...JSON.parse(how.body), messages: undefined, stream: 'yes'})})
+	}`)
+	refused("Malformed", "Open the page of")
+	b.say("Hello")
+	b.sees("small (via auto)")
+	refused("Too much", "tokens per minute")
+}

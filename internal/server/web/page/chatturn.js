@@ -44,7 +44,7 @@ function turnElement(turn, models, retry) {
     h('div', { class: 'answer' }, markdown(answer)),
     turn.replaced && h('details', null,
       h('summary', null, 'Previous answer'), h('div', { class: 'answer' }, markdown(splitThought(turn.replaced).answer))),
-    turn.error && h('p', { role: 'alert', class: 'fault banner' }, turn.error, ' ', pageLink(turn.timing?.model ?? turn.model)),
+    turn.error && h('p', { role: 'alert', class: 'fault banner' }, turn.error, ' ', pageLink(turn.timing?.model || turn.model)),
     h('div', { class: 'row afterword' }, h('span', { class: 'dim' }, status(turn, models)),
       turn.timing && turn.state !== 'failed' && timing(turn.timing, models), retry));
 }
@@ -59,7 +59,7 @@ function pageLink(model) { return link(modelAddress(model), null, `Open the page
  */
 function speaker({ model, answeredBy, timing: logged }, models) {
   const isSelector = logged?.selector || models.find((m) => m.id === model)?.targets;
-  const target = answeredBy ?? logged?.model;
+  const target = answeredBy ?? (logged?.selector && logged.model); // A refusal's record has no target.
   return isSelector && target ? `${target} (via ${model})` : model;
 }
 
