@@ -68,7 +68,7 @@ func once[T any](ctx context.Context, s *server, header RetryHeader, request any
 		}
 	}
 	out, isSameKind := first.value.(T)
-	if first.err == nil && (first.fingerprint != own.fingerprint || !isSameKind) {
+	if first.fingerprint != own.fingerprint || first.err == nil && !isSameKind {
 		return *new(T), work.Conflictf("this Idempotency-Key was already used for another request: send a new key")
 	}
 	return out, first.err
