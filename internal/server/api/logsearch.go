@@ -21,9 +21,12 @@ const maxFoundBytes = 1 << 20
 // controlSequence matches what colours a line or moves the cursor (ECMA-48), which its reader does not see.
 var controlSequence = regexp.MustCompile(`\x1b\[[0-?]*[ -/]*[@-~]`)
 
-// searchLog passes on those lines of what write writes that have each word of search: the last tail, or all if that is 0.
-// A carriage return ends a line too, so that each state of a progress bar is one.
+// searchLog passes on those lines of what write writes that have each word of search: the last tail, all if that is 0,
+// and none if it is negative. A carriage return ends a line too, so that each state of a progress bar is one.
 func searchLog(w io.Writer, search string, tail int, write func(io.Writer) error) error {
+	if tail < 0 {
+		return nil
+	}
 	f := &lineFinder{w: w, words: bytes.Fields(bytes.ToLower([]byte(search))), tail: tail}
 	if err := write(f); err != nil {
 		return err
@@ -86,7 +89,7 @@ func (f *lineFinder) endLine() error {
 		return nil
 	}
 	line := slices.Concat(f.line, []byte("\n"))
-	if f.tail <= 0 {
+	if f.tail == 0 {
 		_, err := f.w.Write(line)
 		return err
 	}

@@ -32,6 +32,7 @@ func TestSearchLog(t *testing.T) {
 	}{
 		{"nan loss", 0, "\x1b[31mlo\x1b[0mss 2 NaN\nnan LOSS\n"},
 		{"loss", 2, "20% loss\nnan LOSS\n"},
+		{"loss", -1, ""},
 		{"31m", 0, ""},
 	} {
 		for _, chunk := range []int{1, 7, 1000} {
