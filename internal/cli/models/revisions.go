@@ -48,8 +48,12 @@ proven once one has answered, and failed if it could not start or answer.
 
 func showHistory(w io.Writer, all []apitype.ModelHistoryEntry, _ bool) {
 	var rows [][]string
+	hasUses := slices.ContainsFunc(all, func(r apitype.ModelHistoryEntry) bool { return r.Use != "" }) // An older server sends none.
 	for _, r := range all {
 		state, created := r.State, "–"
+		if !hasUses && r.Serving && r.State != "untried" {
+			r.Use = apitype.UseServing
+		}
 		if r.Use != "" {
 			state += ", " + r.Use
 		}
