@@ -6001,7 +6001,8 @@ components:
             - "null"
         until:
           description: When the changed settings return to what they were. Such a change also applies to an entry of the configuration file, and its end stops no task
-          format: date-time
+          pattern: ^((19[7-9][0-9]|20[0-9]{2}|21[0-9]{2})-((0[13578]|1[02])-(0[1-9]|[12][0-9]|3[01])|(0[469]|11)-(0[1-9]|[12][0-9]|30)|02-(0[1-9]|1[0-9]|2[0-8]))|(19(7[26]|8[048]|9[26])|2[01]([02468][48]|[2468]0|[13579][26])|2000)-02-29)T([01][0-9]|2[0-3]):[0-5][0-9]:[0-5][0-9](\.[0-9]{1,9})?(Z|[+-]([01][0-9]|2[0-3]):[0-5][0-9])$
+          patternDescription: a time in RFC 3339, such as 2026-12-03T08:00:00Z
           type:
             - string
             - "null"

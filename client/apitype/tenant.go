@@ -18,7 +18,7 @@ type TenantSpec struct {
 	Limits *Resources `json:"limits,omitempty" doc:"Quota limits on other resources. A value of 0 means no limit, except for a GPU model, where it forbids that model. If absent, the current limits are kept"`
 
 	Team   *string    `json:"team,omitempty" maxLength:"128" doc:"The team that a tenant joins, such as vision; empty for none. If absent, its team is kept"`
-	Until  *time.Time `json:"until,omitempty" doc:"When the changed settings return to what they were. Such a change also applies to an entry of the configuration file, and its end stops no task"`
+	Until  *time.Time `json:"until,omitempty" format:"instant" doc:"When the changed settings return to what they were. Such a change also applies to an entry of the configuration file, and its end stops no task"`
 	Fields string     `json:"fields,omitempty" maxLength:"256" example:"limit_gpus,weight" doc:"The only settings to change, separated by commas: limit_gpus, guarantee_gpus, max_waiting, max_running, weight, gpu_models, cpus, memory_mib or team. Default: those that differ from the settings in force"`
 
 	Default bool `json:"default,omitempty" doc:"End all temporary settings, and drop the quotas and weight that were set through the API, so that a tenant follows the defaults; no other field may be set"`

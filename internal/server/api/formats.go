@@ -60,6 +60,7 @@ func stringFormats() map[string]stringFormat {
 		"share-or-auto": {`^(` + gpuCount + `|` + fraction + `|auto)$`, "a number of GPUs (2), a fraction of one (0.5, 1/7), or auto"},
 		"array":         {`^(` + indexRange + `(,` + indexRange + `)*(%[1-9][0-9]{0,5})?)?$`, "FIRST-LAST, such as 0-99, 0-98:2 for every second, 0-99%10 for ten at once, or a list such as 1,3,8-10"},
 		"time":          {`^(` + timestamp + `)?$`, "a time in RFC 3339, such as 2026-12-03T08:00:00Z"},
+		"instant":       {`^` + timestamp + `$`, "a time in RFC 3339, such as 2026-12-03T08:00:00Z"}, // for a time.Time, which is never empty
 		"time-or-ago":   {`^(` + timestamp + `|` + duration + `)?$`, "a time in RFC 3339, such as 2026-12-03T08:00:00Z, or how long ago, such as 24h"},
 		"day":           {`^(` + day + `|` + leapDay + `)?$`, "a day such as 2026-11-30"},
 		"states":        {`^(` + states + `)(,(` + states + `))*$`, "active, or comma-separated task states"},

@@ -109,7 +109,7 @@ var fitting = map[string][]any{
 	"tenant": {"alice", "bob"}, "pool": {"main"}, "name": {"alice", "bob", "spare", "main"}, "gpus": {"1", "2", "1/7", "0.3", "0", "3g.40gb", "20GiB", "1..2"}, "gpu_memory": {"10GiB"}, "memory": {"1GiB"},
 	"command": {"cmd"}, "env": {"A=1"}, "secrets": {"KEY", "V=KEY"}, "secret": {"KEY", "OTHER"}, "grace": {"1s"}, "ttl": {"1h", "none"}, "lease_ttl": {"1m", "2s"}, "max_runtime": {"1h"}, "estimate": {"10m"}, "checkpoint_every": {"5m"},
 	"deadline": {"2126-12-03T08:00:00Z"}, "after_any": {1, 2}, "array": {"0-2", "1-5:2%2"}, "min": {"1"}, "max": {"2"}, "wait": {"1ms", "0s"}, "state": {"active", "queued", "running,queued"}, "epoch": {1, 2}, "members": {1, 2},
-	"from": {"2026-11-01"}, "to": {"2126-11-30"}, "since": {"1h"}, "until": {"1h", "running", "ended"}, "expires_in": {"1h", "never"}, "overlap": {"1h", "0s"}, "pools": {"main"}, "tenants": {"bob"}, "step": {"1h"},
+	"from": {"2026-11-01"}, "to": {"2126-11-30"}, "since": {"1h"}, "until": {"1h", "running", "ended", "2030-01-01T00:00:00Z"}, "expires_in": {"1h", "never"}, "overlap": {"1h", "0s"}, "pools": {"main"}, "tenants": {"bob"}, "step": {"1h"},
 	"Last-Event-ID": {"1"}, "Idempotency-Key": {"a", "b", "c"}, "limit": {1, 10, 1000}, "cpus": {1, 0.5}, "wait_ratio": {1.5}, "failures": {0.5}, "dir": {"/tmp"}, "value": {"v"}, "tail": {1}, "model": {"m", "none"}, "engine": {"vllm", "command"}, "health": {"/health"}, "first_token": {"1s"}, "next_token": {"50ms"}, "member": {0},
 }
 
