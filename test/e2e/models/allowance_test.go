@@ -70,6 +70,7 @@ func TestAllowanceOutlivesAFailover(t *testing.T) {
 	if harness.WaitLeader(t.Context(), t, all) == second {
 		first, second = second, first
 	}
+	first.ClientEnv = []string{"GPUPOOL_SERVER=" + first.URL, "GPUPOOL_TOKEN=" + first.Token()} // The shared directory may not name it.
 	avoidMidnight()
 	setModelSecret(t, first.Server, "KEY", providerKey)
 	first.MustRun("tenants", "create", "ann")

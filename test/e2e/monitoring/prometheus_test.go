@@ -63,6 +63,7 @@ func TestAlertsAndDashboards(t *testing.T) {
 	s.awaitFiring("GpupoolJournalSlow", "GpupoolCostsCPU", "GpupoolCostsMemory")
 	// The load in pool a can keep a woken task waiting for longer than the dashboards look back. Pool b is empty now.
 	moved := s.parkAndWake(load, "b")
+	s.MustRun("quota", "set", "team/vision", "--limit", "4", "--guarantee", "0.1")
 	s.checkDashboards(ctx, "gpus.json", "pools.json", "savings.json", "tenants.json")
 	stopLoad()
 	<-loaded
