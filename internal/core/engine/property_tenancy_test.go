@@ -297,7 +297,7 @@ func TestTenancyMutations(t *testing.T) {
 	t.Parallel()
 	for promise, mutation := range map[string]mutator{ // map order is irrelevant: the iterations are independent
 		"guarantee":   after(func(e *Engine, _ PoolSet) { e.pools.All[0].MinRuntime = time.Hour }),
-		"limit":       after(func(e *Engine, f TenantSet) { e.quota.Tenant(f.Tenant.Name).LimitGPUs *= 2 }),
+		"limit":       after(func(e *Engine, f TenantSet) { e.quota.InForce(f.Tenant.Name).LimitGPUs *= 2 }),
 		"wake":        after(func(e *Engine, _ WakeRequested) { clear(e.leases.ParkedTasksByGPU) }),
 		"turn":        after(func(e *Engine, _ PoolSet) { e.pools.FairShareClassOf = func(float64) int { return queue.BelowShare } }),
 		"first task":  after(func(_ *Engine, f Submitted) { f.Spec.TTLIsPoolDefault = false }),
