@@ -19,7 +19,7 @@ const maxSearchedLine = 64 << 10
 const maxFoundBytes = 1 << 20
 
 // controlSequence matches what colours a line or moves the cursor (ECMA-48), which its reader does not see.
-var controlSequence = regexp.MustCompile(`\x1b\[[0-?]*[\x20-\x2f]*[@-~]`)
+var controlSequence = regexp.MustCompile(`\x1b\[[\x30-\x3f]*[\x20-\x2f]*[\x40-\x7e]`)
 
 // searchLog passes on those lines of what write writes that have each word of search: the last tail, all if that is 0,
 // and none if it is negative. A carriage return ends a line too, so that each state of a progress bar is one.
