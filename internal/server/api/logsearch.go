@@ -3,8 +3,9 @@ package api
 import (
 	"bytes"
 	"io"
-	"regexp"
 	"slices"
+
+	"github.com/charmbracelet/x/ansi"
 )
 
 // SearchQuery selects the lines of a log.
@@ -17,9 +18,6 @@ const maxSearchedLine = 64 << 10
 
 // maxFoundBytes bounds the matches that are kept for a tail.
 const maxFoundBytes = 1 << 20
-
-// controlSequence matches what colours a line or moves the cursor (ECMA-48), which its reader does not see.
-var controlSequence = regexp.MustCompile(`\x1b\[[\x30-\x3f]*[\x20-\x2f]*[\x40-\x7e]`)
 
 // searchLog passes on those lines of what write writes that have each word of search: the last tail, all if that is 0,
 // and none if it is negative. A carriage return ends a line too, so that each state of a progress bar is one.
@@ -77,7 +75,7 @@ func (f *lineFinder) Write(b []byte) (int, error) {
 func (f *lineFinder) matches() bool {
 	text := f.line
 	if bytes.IndexByte(text, '\x1b') >= 0 {
-		text = controlSequence.ReplaceAll(text, nil)
+		text = []byte(ansi.Strip(string(text))) // Its reader does not see what colours it or moves the cursor.
 	}
 	text = bytes.ToLower(text)
 	return len(text) > 0 && !slices.ContainsFunc(f.words, func(word []byte) bool { return !bytes.Contains(text, word) })
